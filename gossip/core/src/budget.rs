@@ -5,9 +5,10 @@
 //! charged; exchanges wait until the charge is paid off. A node that starts has an
 //! allowance besides, once in its life: it has everything to learn, and its seed many to introduce.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use starling_wire::Time;
+use starling_wire::{NodeId, Time};
 
 const BURST_SECONDS: i64 = 5;
 /// The budget of so many seconds may be spent besides at the start of a node's life: with the default budget that is
@@ -37,6 +38,8 @@ pub(crate) struct Budget {
     spent: [i64; SLOTS],
     /// The second that the newest slot counts.
     second: u64,
+    /// What was charged for the frames of each peer, since when.
+    received: (BTreeMap<NodeId, usize>, Time),
 }
 
 impl Budget {
@@ -50,10 +53,26 @@ impl Budget {
             allowed_until: now + ALLOWED_FOR,
             spent: [0; SLOTS],
             second: now.as_micros() / 1_000_000,
+            received: (BTreeMap::new(), now),
         }
     }
 
-    /// Charges a frame sent or received.
+    /// Charges a frame that was received. One peer takes at most two thirds of the budget: what it sends beyond that must not
+    /// silence this node.
+    pub(crate) fn receive(&mut self, now: Time, from: NodeId, bytes: usize) {
+        let (received, since) = &mut self.received;
+        if now.since(*since).as_secs() >= WINDOW_SECONDS.unsigned_abs() {
+            received.clear();
+            *since = now;
+        }
+        let share = usize::try_from(self.rate * WINDOW_SECONDS * 2 / 3).unwrap_or(usize::MAX);
+        let charged = received.entry(from).or_default();
+        let bytes = bytes.min(share - *charged);
+        *charged += bytes;
+        self.spend(now, bytes);
+    }
+
+    /// Charges bytes.
     pub(crate) fn spend(&mut self, now: Time, bytes: usize) {
         self.refill(now);
         let mut bytes = i64::try_from(bytes).unwrap_or(i64::MAX).min(1 << 32);

@@ -189,7 +189,7 @@ impl Gossip {
         let now = self.enter(now);
         self.counters.bytes_received += frame_bytes as u64;
         self.counters.messages_received += 1;
-        self.budget.spend(now, frame_bytes);
+        self.budget.receive(now, from, frame_bytes);
         if self.left || from == self.me {
             return;
         }

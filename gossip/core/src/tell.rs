@@ -9,6 +9,10 @@ use starling_wire::{NodeId, Time};
 use crate::view::MemberState;
 use crate::{Gossip, Output};
 
+/// A rumour is not signed, so it counts for at most this many incarnations beyond the one that is known: one false rumour
+/// must not use them all up. A node that has lost its disk catches up in steps.
+const MAX_LEAP: u32 = 1 << 10;
+
 impl Gossip {
     /// Spreads this node's own claim about a member's present incarnation.
     pub(crate) fn broadcast(&mut self, now: Time, node: NodeId, claim: Claim) {
@@ -68,7 +72,12 @@ impl Gossip {
         }
     }
 
-    fn on_rumour(&mut self, now: Time, from: NodeId, rumour: Rumour, out: &mut Vec<Output>) {
+    fn on_rumour(&mut self, now: Time, from: NodeId, mut rumour: Rumour, out: &mut Vec<Output>) {
+        let Some(entry) = self.view.get(&rumour.node) else {
+            return;
+        };
+        let plausible = entry.record().incarnation.saturating_add(MAX_LEAP);
+        rumour.incarnation = rumour.incarnation.min(plausible);
         if rumour.node == self.me {
             let dead = matches!(rumour.claim, Claim::Dead | Claim::Left);
             if dead && rumour.incarnation == self.own.incarnation {
@@ -76,9 +85,6 @@ impl Gossip {
             }
             return self.refute(now, rumour.incarnation, from, out);
         }
-        let Some(entry) = self.view.get(&rumour.node) else {
-            return;
-        };
         if rumour.by == self.me {
             return;
         }
@@ -141,7 +147,7 @@ impl Gossip {
             return;
         }
         let suspected = self.detect.suspicions.contains_key(&node);
-        if rumour.claim == Claim::Dead && !suspected && self.links.is_linked(&node) {
+        if !own_word && !suspected && self.links.is_linked(&node) {
             // Whoever comes back from a cut still holds everybody else dead: the member is asked first.
             self.note_accuser(now, &rumour);
             self.start_ping(now, node, true, Some(from), out);

@@ -223,8 +223,62 @@ fn a_flood_of_members_stays_within_the_view() {
 }
 
 #[test]
+fn one_rumour_does_not_use_up_incarnations() {
+    let mut gossip = machine();
+    let other = NodeId([3; 32]);
+    take(&mut gossip, 10, delta(vec![signed(other, 5, 1, 0)]));
+    let lies = [ME, other].map(|node| rumour(node, u32::MAX - 1, Claim::Dead));
+    take(&mut gossip, 2_000, GossipMessage::Rumours(lies.to_vec()));
+    let refuted = gossip.my_incarnation();
+    assert!((6..2_000).contains(&refuted), "{refuted}");
+    assert_eq!(gossip.state(&other), Some(MemberState::Dead));
+    take(
+        &mut gossip,
+        2_100,
+        delta(vec![signed(other, refuted, 1, 0)]),
+    );
+    assert_eq!(gossip.state(&other), Some(MemberState::Alive));
+}
+
+#[test]
+fn a_linked_member_has_left_only_if_it_says_so() {
+    let mut gossip = machine();
+    let other = NodeId([3; 32]);
+    take(&mut gossip, 10, delta(vec![signed(other, 1, 1, 0)]));
+    gossip.link_up(Time::from_millis(20), other, &mut Vec::new());
+    let left = || GossipMessage::Rumours(vec![rumour(other, 1, Claim::Left)]);
+    take(&mut gossip, 2_000, left());
+    assert_eq!(gossip.state(&other), Some(MemberState::Alive));
+    gossip.handle(Time::from_millis(2_001), other, left(), 50, &mut Vec::new());
+    assert_eq!(gossip.state(&other), Some(MemberState::Left));
+}
+
+#[test]
+fn a_peer_that_floods_does_not_stop_exchanges() {
+    let mut world = World::settled(5, 4);
+    let from = world.nodes[0].id;
+    let mut exchanges_after = |seconds: u32| {
+        for _ in 0..seconds * 10 {
+            world.with(1, |gossip, now, out| {
+                gossip.handle(now, from, GossipMessage::Rumours(Vec::new()), 1_000, out);
+            });
+            world.run(Duration::from_millis(100));
+        }
+        world.nodes[1].gossip.counters().exchanges
+    };
+    let before = exchanges_after(30);
+    let opened = exchanges_after(60) - before;
+    assert!(opened >= 30, "{opened} exchanges in a minute");
+}
+
+#[test]
 fn incarnations_stop_at_the_limit() {
     let mut gossip = machine();
+    take(
+        &mut gossip,
+        500,
+        delta(vec![signed(ME, u32::MAX - 2, 1, 0)]),
+    );
     for at in 0..20 {
         let claim = rumour(ME, u32::MAX, Claim::Dead);
         take(
