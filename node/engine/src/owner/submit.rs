@@ -48,8 +48,7 @@ impl Owner {
             Times::of(schedule)?;
         }
         let own = self.jobs.values().filter(|job| job.actor == ctx.me);
-        let held = own.count();
-        if held >= ctx.config.max_jobs {
+        if self.jobs.len() >= ctx.config.max_jobs && own.count() >= ctx.config.max_jobs {
             self.retire_oldest(ctx);
         }
         self.check_room(&spec, ctx)?;
@@ -257,13 +256,17 @@ impl Owner {
                 limit,
             })
         };
-        let own = self.jobs.values().filter(|job| job.actor == ctx.me);
-        let (over, open): (Vec<_>, Vec<_>) = own.partition(|job| job.state.is_over());
-        // Results make room for new jobs, unless they are still to be announced.
-        if open.len() >= ctx.config.max_jobs || over.len() >= ctx.config.max_jobs.saturating_mul(2)
-        {
-            let held = open.len().max(over.len());
-            return full("unfinished jobs", held, ctx.config.max_jobs);
+        // Counting visits every job, which below the limit no submit should pay for.
+        if self.jobs.len() >= ctx.config.max_jobs {
+            let own = self.jobs.values().filter(|job| job.actor == ctx.me);
+            let (over, open): (Vec<_>, Vec<_>) = own.partition(|job| job.state.is_over());
+            // Results make room for new jobs, unless they are still to be announced.
+            if open.len() >= ctx.config.max_jobs
+                || over.len() >= ctx.config.max_jobs.saturating_mul(2)
+            {
+                let held = open.len().max(over.len());
+                return full("unfinished jobs", held, ctx.config.max_jobs);
+            }
         }
         if self.open_tasks + spec.count as usize > ctx.config.max_tasks {
             return full("unfinished tasks", self.open_tasks, ctx.config.max_tasks);
