@@ -107,7 +107,9 @@ pub trait Fit: Send {
 ///   for that is idle now, unless what it will wait for the CPU is part of the slowdown;
 /// * `slowdown`: minus what it loses of that beside those who run there;
 /// * `harm`: minus what those lose by it, summed over them, each as a share of its speed;
-/// * `headroom`, weight 0.2, `memory` and `calm`, weight 0.1: as in [`MeasuredFit`].
+/// * `headroom`, weight 0.2, `memory` and `calm`, weight 0.1: as in [`MeasuredFit`]. Once the class's own slowdown is
+///   known, `headroom` and `calm` weigh a tenth of that: they would count it twice, and send tasks that mind no company to the
+///   empty nodes that others need.
 #[derive(Clone, Copy, Debug)]
 pub struct LearnedFit<'a> {
     /// What is known.
@@ -194,15 +196,20 @@ impl Fit for LearnedFit<'_> {
         } else if predicted.speed <= 0.0 {
             parts.push(part("harm", -IMPOSSIBLE));
         }
+        let weight = if predicted.slowdown_from == Some(Origin::Own) {
+            0.1
+        } else {
+            1.0
+        };
         parts.push(part(
             "headroom",
-            0.2 * ratio(left_cpu.into(), facts.capacity.cpu.into()),
+            weight * 0.2 * ratio(left_cpu.into(), facts.capacity.cpu.into()),
         ));
         parts.push(part(
             "memory",
             0.1 * ratio(left_memory, facts.capacity.memory),
         ));
-        parts.push(part("calm", 0.1 * calm(load)));
+        parts.push(part("calm", weight * 0.1 * calm(load)));
         FitScore {
             parts,
             predicted: Some(predicted),
@@ -281,7 +288,76 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::classes::{ClassId, Contention, Speed};
     use crate::resources::{Pressure, Resources};
+
+    /// A class that is slower by a twentieth on `slow`, and minds nobody.
+    #[derive(Debug)]
+    struct Tolerant(Origin);
+
+    impl Classes for Tolerant {
+        fn speed(&self, _: ClassId, platform: &str) -> Option<Speed> {
+            Some(Speed {
+                relative: if platform == "slow" { 0.95 } else { 1.0 },
+                seconds: None,
+                deviation: 0.0,
+                origin: Origin::Own,
+            })
+        }
+
+        fn contention(&self, _: ClassId, _: &str, _: &Company) -> Option<Contention> {
+            Some(Contention {
+                slowdown: 1.0,
+                deviation: 0.0,
+                harm: 0.0,
+                origin: self.0,
+                shares_cpu: false,
+            })
+        }
+
+        fn platform(&self, _: &str) -> f64 {
+            1.0
+        }
+
+        fn disturbs(&self) -> bool {
+            true
+        }
+    }
+
+    #[test]
+    fn a_class_known_to_mind_nobody_shares_the_faster_node() {
+        let labels = BTreeMap::new();
+        let cores = |cores: u32| Resources {
+            cpu: cores * 1_000,
+            ..Resources::default()
+        };
+        let need = Need {
+            resources: cores(1),
+            constraints: &[],
+            class: ClassId(1),
+            max_slowdown: f64::INFINITY,
+        };
+        let score = |origin, platform, free| {
+            let fit = LearnedFit {
+                classes: &Tolerant(origin),
+                contention: true,
+            };
+            let facts = NodeFacts {
+                capacity: cores(2),
+                labels: &labels,
+                platform,
+            };
+            let load = NodeLoad {
+                free: cores(free),
+                idle_cpu: cores(free).cpu,
+                ..NodeLoad::default()
+            };
+            fit.fit(&need, &facts, &load).total()
+        };
+        assert!(score(Origin::Own, "fast", 1) > score(Origin::Own, "slow", 2));
+        assert!(score(Origin::Own, "fast", 1) < score(Origin::Own, "fast", 2));
+        assert!(score(Origin::Prior, "fast", 1) < score(Origin::Prior, "slow", 2));
+    }
 
     #[test]
     fn foreign_load_and_pressure_make_a_node_worse() {
@@ -302,7 +378,7 @@ mod tests {
                 ..Resources::default()
             },
             constraints: &[],
-            class: crate::classes::ClassId::default(),
+            class: ClassId::default(),
             max_slowdown: f64::INFINITY,
         };
         let idle = NodeLoad {
