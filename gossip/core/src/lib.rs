@@ -93,6 +93,8 @@ pub struct Gossip {
     /// The share of the records taken lately that were of nodes not known before, 0 to 1: near 1 where
     /// views are samples of a large cluster.
     novelty: f32,
+    /// When the view last gained a member.
+    last_admitted: Time,
     /// When a newcomer was last passed on to another for want of budget.
     introduced: Option<Time>,
     health: Health,
@@ -146,6 +148,7 @@ impl Gossip {
             exchange_backoff: 1,
             introduced: None,
             novelty: 1.0,
+            last_admitted: now,
             table: Observations::new(Limits::of(config.table_limit)),
             measured: Measured::default(),
             kept: Kept::default(),

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use rand::RngExt;
 use serde_bytes::ByteBuf;
+use starling_wire::codec::MAX_FRAME;
 use starling_wire::gossip::{MAX_RECORDS, Rumour};
 use starling_wire::record::Aged;
 use starling_wire::{Load, NodeId, OpenRecord, Time};
 
+use crate::exchange::aged;
 use crate::timers::Timer;
 use crate::view::{Entry, MemberState};
 use crate::{Gossip, Output};
@@ -24,8 +26,45 @@ const ORIGINS: usize = 64;
 const NOVELTY_OVER: f32 = 16.0;
 /// A record that was written so long after a suspicion began speaks against it.
 const AFTER: Duration = Duration::from_millis(100);
+/// A view that has gained no member for this long is taken to hold all.
+const SETTLED: Duration = Duration::from_secs(30);
 
 impl Gossip {
+    /// Whether the view holds the whole cluster: it is not full, and has stopped growing.
+    pub fn is_complete(&self) -> bool {
+        self.has_all() && self.now.since(self.last_admitted) >= SETTLED
+    }
+
+    /// The records and static parts of members, for [`Gossip::take_records`] at a node that may not know them. As many as
+    /// fit into half a frame.
+    pub fn records_of(&self, nodes: impl Iterator<Item = NodeId>) -> (Vec<Aged>, Vec<ByteBuf>) {
+        let entries = nodes.filter_map(|node| self.view.get(&node));
+        let whole =
+            entries.filter_map(|entry| Some((entry, self.statics.bytes(&entry.record().fixed)?)));
+        let mut left = MAX_FRAME / 2;
+        let fitting = whole.take(MAX_RECORDS).map_while(|(entry, part)| {
+            left = left.checked_sub(entry.size() + part.len())?;
+            Some((aged(entry, self.now), part.clone()))
+        });
+        fitting.unzip()
+    }
+
+    /// Takes records that came outside of gossip. They are checked like any other.
+    pub fn take_records(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        records: Vec<Aged>,
+        parts: &[ByteBuf],
+        out: &mut Vec<Output>,
+    ) {
+        let now = self.enter(now);
+        if !self.left && !records.is_empty() {
+            self.on_records(now, from, records, parts, out);
+            self.leave_with(now, out);
+        }
+    }
+
     /// Takes the records of a message and the static parts that came with them.
     pub(crate) fn on_records(
         &mut self,
@@ -105,6 +144,7 @@ impl Gossip {
         }
         let (node, incarnation) = (open.record.node, open.record.incarnation);
         self.counters.records_taken += 1;
+        self.last_admitted = now;
         self.novelty += (1.0 - self.novelty) / NOVELTY_OVER;
         self.statics.acquire(open.record.fixed, node, from);
         self.view.insert(Entry::new(open, produced, now));

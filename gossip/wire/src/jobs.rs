@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 use starling_placement::{ClassId, Constraint, NodeLoad, Resources};
 
 use crate::after::After;
@@ -18,7 +19,7 @@ use crate::health::Health;
 use crate::ids::{JobId, NodeId, TaskId};
 use crate::job::{Epoch, JobSpec, Outcome};
 use crate::newer::extensible;
-use crate::record::StaticHash;
+use crate::record::{Aged, StaticHash};
 use crate::volume_copies::VolumeCopy;
 use crate::volumes::VolumeHome;
 
@@ -524,7 +525,16 @@ pub enum JobMessage {
         /// One each.
         #[serde(rename = "i")]
         items: Vec<Place>,
+        /// The records of the best of them, if the view of the node that asked may lack those.
+        #[serde(rename = "r", default, skip_serializing_if = "Vec::is_empty")]
+        records: Vec<Aged>,
+        /// The static parts of these records.
+        #[serde(rename = "p", default, skip_serializing_if = "Vec::is_empty")]
+        parts: Vec<ByteBuf>,
     },
+    /// You are not my scout any more.
+    #[serde(rename = "lg")]
+    LeaveGroup,
 }
 
 /// A node where tasks could run.

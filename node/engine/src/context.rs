@@ -12,6 +12,7 @@ use starling_wire::{Message, NodeId, Time, encode_frame};
 use crate::config::Config;
 use crate::effect::{Effect, Effects, Event};
 use crate::knowledge::Knowledge;
+use crate::scout::Group;
 use crate::volumes::Volumes;
 
 /// What a part of the engine may reach while it works on one input.
@@ -21,6 +22,7 @@ pub(crate) struct Ctx<'a> {
     pub(crate) config: &'a Config,
     pub(crate) gossip: &'a Gossip,
     pub(crate) knowledge: &'a Knowledge,
+    pub(crate) group: &'a Group,
     pub(crate) volumes: &'a Volumes,
     pub(crate) rng: &'a mut ChaCha12Rng,
     pub(crate) fx: &'a mut Effects,

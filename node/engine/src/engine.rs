@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::context::Ctx;
 use crate::counters::Counters;
 use crate::effect::{CommandError, Effect, Effects, Event, EventKind, Reply, Save};
+use crate::groups::is_one_group;
 use crate::host::{HeldView, Host, HostedJob};
 use crate::input::{Command, Input, RequestId, TaskEvent};
 use crate::job::{Job, bounded_reason};
@@ -26,7 +27,7 @@ use crate::knowledge::Knowledge;
 use crate::need::times;
 use crate::owner::{Owner, PartitionRecord};
 use crate::saved::{self, Saved, SavedError};
-use crate::scout::{self, Tellers};
+use crate::scout::{self, Group};
 use crate::volumes::Volumes;
 
 /// One node's state and rules. See the crate's documentation for the contract with its driver.
@@ -38,8 +39,8 @@ pub struct Engine {
     knowledge: Knowledge,
     volumes: Volumes,
     rng: ChaCha12Rng,
-    /// Those for whom this node is a scout, where the view may lack them.
-    tellers: Tellers,
+    /// Those for whom this node is a scout.
+    group: Group,
     /// Messages from this node to itself, not yet handled.
     local: VecDeque<JobMessage>,
     scratch: Vec<Output>,
@@ -96,7 +97,7 @@ impl Engine {
             knowledge: Knowledge::default(),
             volumes: Volumes::default(),
             rng,
-            tellers: Tellers::default(),
+            group: Group::default(),
             local: VecDeque::new(),
             scratch: Vec::new(),
             unlinked: Vec::new(),
@@ -128,8 +129,7 @@ impl Engine {
         match input {
             Input::Frame { from, bytes } => self.frame(now, from, &bytes, fx),
             Input::LinkUp(peer) => {
-                // What was sent over the last link may not have arrived.
-                self.host.told.forget(&peer);
+                self.host.told.on_link_up(&peer, now);
                 self.gossiping(now, fx, |g, out| g.link_up(now, peer, out));
                 if !self.volumes.is_empty() {
                     self.volumes.uncompared.insert(peer);
@@ -164,6 +164,7 @@ impl Engine {
                 };
                 let (_, host, mut ctx) = self.split(now, fx);
                 host.task_event(event, &mut ctx);
+                self.host.know_io(&self.knowledge.learned);
                 if let Some(task) = started {
                     self.use_volumes(task, now, fx);
                 }
@@ -213,15 +214,18 @@ impl Engine {
             self.compare_volumes(now, fx);
         }
         self.load_changed(now, fx);
-        // Both are asked, so that neither keeps an old answer.
+        // All are asked, so that none keeps an old answer.
         let changed = self.owner.peers_changed() | self.host.peers_changed();
-        if changed | self.tellers.take_changed() {
+        let in_groups = !is_one_group(&self.gossip);
+        let regrouped = in_groups && (self.group.take_changed() | self.host.told.take_changed());
+        if changed || regrouped {
             let watched = self
                 .owner
                 .monitored_peers(self.gossip.me())
                 .chain(self.host.owners());
             let known = self.host.known_owners().chain(self.owner.other_owners());
-            let known = known.chain(self.tellers.iter());
+            let grouped = self.host.told.scouts().chain(self.group.members(now));
+            let known = known.chain(grouped.filter(|_| in_groups));
             self.gossip.set_ties(watched, known);
         }
         self.touched = false;
@@ -359,25 +363,35 @@ impl Engine {
         }
     }
 
-    fn job_message(&mut self, now: Time, from: NodeId, message: JobMessage, fx: &mut Effects) {
+    /// Passes on to gossip what a message says of nodes and their load.
+    fn update_view(&mut self, now: Time, from: NodeId, message: &JobMessage, fx: &mut Effects) {
         if let JobMessage::Room { load, .. }
         | JobMessage::Claimed { load, .. }
         | JobMessage::Reports { load, .. }
-        | JobMessage::Occupied(load) = &message
+        | JobMessage::Occupied(load) = message
         {
             self.gossip.observe_load(now, from, *load);
         }
-        if matches!(message, JobMessage::Occupied(_)) && !self.gossip.has_all() {
-            self.tellers.heard(from, now);
-        }
-        if let JobMessage::Places { request, items } = &message
+        if let JobMessage::Places {
+            request,
+            items,
+            records,
+            parts,
+        } = message
             && self.owner.has_asked(*request, &from)
         {
+            self.gossiping(now, fx, |g, out| {
+                g.take_records(now, from, records.clone(), parts, out)
+            });
             for place in items {
                 let age = Duration::from_millis(place.age_ms.into());
                 self.gossip.hear_load(now, place.node, place.load, age);
             }
         }
+    }
+
+    fn job_message(&mut self, now: Time, from: NodeId, message: JobMessage, fx: &mut Effects) {
+        self.update_view(now, from, &message, fx);
         let (owner, host, mut ctx) = self.split(now, fx);
         match message {
             JobMessage::Probe { .. }
@@ -420,7 +434,8 @@ impl Engine {
                 };
                 scout::on_find(from, request, &need, tasks, &mut ctx);
             }
-            JobMessage::Occupied(_) => {}
+            JobMessage::Occupied(_) => self.group.on_occupied(from, now),
+            JobMessage::LeaveGroup => self.group.on_leave(&from),
             JobMessage::Volumes(homes) => self.on_volumes(from, homes, now, fx),
             JobMessage::VolumesSum(sum) if sum == self.volumes.sum() => {}
             JobMessage::VolumesSum(_) => self.on_volumes_differ(from, now, fx),
@@ -611,6 +626,7 @@ impl Engine {
             config: &self.config,
             gossip: &self.gossip,
             knowledge: &self.knowledge,
+            group: &self.group,
             volumes: &self.volumes,
             rng: &mut self.rng,
             fx,

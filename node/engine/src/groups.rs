@@ -1,98 +1,130 @@
-//! Members fall into groups by the first bits of their ids, which are random. The first three of a group are its
-//! scouts: each member tells them at once what runs there, so that whoever places a task asks one of them instead of
-//! many. Groups are neither agreed on nor saved: each node works them out from its view. Where views are
-//! samples, each node has scouts of its own, and a scout hears from as many as if the cluster were as large as a view.
+//! Which nodes are scouts, and for whom. A node tells three scouts at once what runs there, so that an owner asks a scout
+//! instead of many nodes. A scout's group is the nodes that tell it.
+//!
+//! Up to 64 members the three with the lowest ids are the scouts of all. In a larger cluster each node whose id lies in
+//! the lowest part of the id space is a scout, and a member chooses three by rendezvous hashing (Thaler and Ravishankar
+//! 1998). Ids are random, so the size of a group does not depend on that of the cluster, which nobody needs to know.
+//! Nothing is agreed on or saved: views that are different samples lead to different, equally good choices.
+
+use std::cmp::Reverse;
 
 use starling_gossip::{Gossip, Member, MemberState};
 use starling_wire::NodeId;
+use starling_wire::ids::rendezvous;
 
-use crate::versions::knows_v2;
+use crate::versions::{knows_v2, knows_v5};
 
-/// The most members that a group has on average; half as many at least, if there are so many.
-const MEMBERS: usize = 64;
-/// In a cluster that is larger than the view, that must be so large at least.
-const SAMPLE: usize = 256;
-/// How many nodes answer for a group.
+/// Up to this many members there is one group.
+pub(crate) const ONE_GROUP: usize = 64;
+/// How many scouts a node has.
 const SCOUTS: usize = 3;
+/// One node in this many is a scout. A group has [`SCOUTS`] times as many members on average.
+const ONE_IN: u64 = 32;
+/// A full view that is smaller than this has no room for a group.
+const MIN_SAMPLE: usize = 256;
 
-/// A group: all whose ids begin with these bits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Group {
-    bits: u32,
-    prefix: u64,
+/// Whether all members are in one group.
+pub(crate) const fn is_one_group(gossip: &Gossip) -> bool {
+    gossip.live_count() <= ONE_GROUP
 }
 
-impl Group {
-    /// The group of a node. There is none where the view is a small sample: two nodes would hardly find the same scout.
-    pub(crate) fn of(node: &NodeId, gossip: &Gossip) -> Option<Self> {
-        let members = gossip.live_count();
-        let is_known = gossip.has_all() || members >= SAMPLE;
-        is_known.then(|| Self::among(node, members))
-    }
+/// The scouts in a node's view, ordered by id.
+#[derive(Debug)]
+pub(crate) struct Scouts(Vec<NodeId>);
 
-    /// The group of a node in a cluster of so many.
-    fn among(node: &NodeId, members: usize) -> Self {
-        let bits = members.div_ceil(MEMBERS).next_power_of_two().ilog2();
-        let prefix = node.head().checked_shr(u64::BITS - bits).unwrap_or(0);
-        Self { bits, prefix }
-    }
-
-    /// Whether all members are in it.
-    pub(crate) const fn is_whole(self) -> bool {
-        self.bits == 0
-    }
-
-    fn has(&self, node: &NodeId) -> bool {
-        self.prefix == node.head().checked_shr(u64::BITS - self.bits).unwrap_or(0)
-    }
-
-    /// The least id that a member may have.
-    fn start(&self) -> NodeId {
-        let mut id = [0; 32];
-        let head = self.prefix.checked_shl(u64::BITS - self.bits).unwrap_or(0);
-        id[..8].copy_from_slice(&head.to_be_bytes());
-        NodeId(id)
-    }
-
-    /// Its members that are alive, by id.
-    pub(crate) fn members<'a>(self, gossip: &'a Gossip) -> impl Iterator<Item = Member<'a>> {
-        let around = gossip.members_from(&self.start());
-        let members = around.take_while(move |member| self.has(&member.node));
-        members.filter(|member| member.state == MemberState::Alive)
-    }
-
-    /// Those who answer for it. Nodes of older versions do not know the question.
-    pub(crate) fn scouts(self, gossip: &Gossip) -> impl Iterator<Item = NodeId> {
-        let knows = |member: &Member<'_>| {
-            let fixed = member.fixed;
-            member.node == gossip.me() || fixed.is_some_and(knows_v2)
+impl Scouts {
+    /// Nodes of versions that do not know the messages are left out.
+    pub(crate) fn in_view(gossip: &Gossip) -> Self {
+        if !gossip.has_all() && gossip.live_count() < MIN_SAMPLE {
+            return Self(Vec::new());
+        }
+        let one_group = is_one_group(gossip);
+        let knows = if one_group { knows_v2 } else { knows_v5 };
+        let is_able = |member: &Member<'_>| {
+            member.state == MemberState::Alive
+                && (member.node == gossip.me() || member.fixed.is_some_and(knows))
         };
-        let members = self.members(gossip).filter(knows);
-        members.map(|member| member.node).take(SCOUTS)
+        let able = gossip.members().filter(is_able);
+        Self::among(able.map(|member| member.node), one_group)
+    }
+
+    /// `members` are ordered by id.
+    fn among(members: impl Iterator<Item = NodeId>, one_group: bool) -> Self {
+        let limit = if one_group { 0 } else { u64::MAX / ONE_IN };
+        let lowest = members.enumerate();
+        let lowest = lowest.take_while(|(rank, node)| *rank < SCOUTS || node.head() < limit);
+        Self(lowest.map(|(_, node)| node).collect())
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn contains(&self, node: &NodeId) -> bool {
+        self.0.contains(node)
+    }
+
+    /// The scouts of a member.
+    pub(crate) fn of(&self, member: &NodeId) -> Vec<NodeId> {
+        let mut scouts = self.0.clone();
+        if scouts.len() > SCOUTS {
+            scouts.sort_by_cached_key(|scout| Reverse(rendezvous(member.head(), scout.head())));
+            scouts.truncate(SCOUTS);
+        }
+        scouts
+    }
+
+    /// Whether each of them is a scout of every member.
+    pub(crate) const fn know_all(&self) -> bool {
+        self.0.len() <= SCOUTS
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use rand::{RngExt, SeedableRng};
+    use rand_chacha::ChaCha12Rng;
+
     use super::*;
 
+    fn members(count: usize) -> BTreeSet<NodeId> {
+        let mut rng = ChaCha12Rng::seed_from_u64(1);
+        (0..count).map(|_| NodeId(rng.random())).collect()
+    }
+
     #[test]
-    fn groups_have_32_to_64_members_on_average() {
-        let node = NodeId([0xff; 32]);
-        for (members, groups) in [(1, 1), (64, 1), (65, 2), (128, 2), (129, 4), (500, 8)] {
-            let group = Group::among(&node, members);
-            assert_eq!(1 << group.bits, groups, "{members}");
-            assert_eq!(group.prefix, groups - 1);
+    fn in_one_group_the_three_lowest_ids_are_the_scouts_of_all() {
+        let members = members(ONE_GROUP);
+        let scouts = Scouts::among(members.iter().copied(), true);
+        let lowest: Vec<_> = members.iter().copied().take(3).collect();
+        assert!(members.iter().all(|member| scouts.of(member) == lowest));
+    }
+
+    #[test]
+    fn groups_do_not_grow_with_the_cluster() {
+        for count in [2_000, 10_000] {
+            let members = members(count);
+            let scouts = Scouts::among(members.iter().copied(), false);
+            let mut groups = BTreeMap::<NodeId, usize>::new();
+            for scout in members.iter().flat_map(|member| scouts.of(member)) {
+                *groups.entry(scout).or_default() += 1;
+            }
+            let is_usual = |size: &usize| (48..160).contains(size);
+            assert!(groups.values().all(is_usual), "{count}: {groups:?}");
         }
     }
 
     #[test]
-    fn a_group_begins_where_the_one_before_ends() {
-        let node = NodeId([0x9f; 32]);
-        let group = Group::among(&node, 500);
-        assert_eq!(group.start().0[..2], [0x80, 0]);
-        assert!(group.has(&node) && group.has(&group.start()));
-        assert!(!group.has(&NodeId([0xa0; 32])) && !group.has(&NodeId([0x7f; 32])));
-        assert_eq!(Group::among(&node, 9).start(), NodeId([0; 32]));
+    fn a_member_keeps_the_scouts_that_stay() {
+        let members = members(1_000);
+        let before = Scouts::among(members.iter().copied(), false);
+        let after = Scouts::among(members.iter().copied().skip(1), false);
+        for member in &members {
+            let mut staying = before.of(member);
+            staying.retain(|scout| after.contains(scout));
+            assert!(after.of(member).starts_with(&staying));
+        }
     }
 }

@@ -292,7 +292,7 @@ impl Owner {
             JobMessage::Released(tasks) => self.on_released(from, &tasks, ctx.now),
             JobMessage::Disown(jobs) => self.on_disown(from, &jobs, ctx),
             JobMessage::Found(tasks) => self.on_found(from, &tasks),
-            JobMessage::Places { request, items } => self.on_places(from, request, &items, ctx),
+            JobMessage::Places { request, items, .. } => self.on_places(from, request, &items, ctx),
             JobMessage::Await {
                 job,
                 project,

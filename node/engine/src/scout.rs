@@ -1,25 +1,27 @@
 //! A scout knows what runs on each node of its group, and answers owners that look for places there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use rand::RngExt;
 use starling_placement::plan::Known;
 use starling_placement::{Need, Plan, Rule, plan};
 use starling_wire::jobs::{JobMessage, Place};
 use starling_wire::{NodeId, Time};
 
 use crate::context::Ctx;
-use crate::groups::Group;
+use crate::groups::{ONE_GROUP, Scouts, is_one_group};
 use crate::owner::known;
+use crate::versions::knows_v5;
 
+/// Where there are several groups, a member repeats what runs there after this long.
+pub(crate) const REPEAT: Duration = Duration::from_secs(30);
 /// How many places a lone task is offered in a group: the first may be taken by the time it is claimed.
 const OFFERED: usize = 4;
-/// The same where views are samples: who asks knows only some of them.
-const OFFERED_OF_MANY: usize = 16;
-/// For so long who has told what runs there is kept in the view, where that is a sample.
-const KEPT: Duration = Duration::from_secs(600);
-/// How many of them at most.
-const MAX_KEPT: usize = 128;
+/// A member that has been silent for this long is not in the group any more: it has missed two repetitions.
+const EXPIRY: Duration = Duration::from_secs(REPEAT.as_secs() * 5 / 2);
+/// The most members of a group.
+const MAX_MEMBERS: usize = 256;
 /// The most places that one answer names, and that are taken from one.
 pub(crate) const MAX_OFFERED: usize = 64;
 
@@ -41,48 +43,70 @@ pub(crate) fn best_of(
         };
         plan(need, tasks, view, &rule, rng)
     });
-    let offered = if ctx.gossip.has_all() {
-        OFFERED
-    } else {
-        OFFERED_OF_MANY
-    };
-    plan.probes = plan.probes.max(offered).min(plan.candidates.len());
+    plan.probes = plan.probes.max(OFFERED).min(plan.candidates.len());
     plan
 }
 
-/// Nodes that tell this one what runs there.
+/// The nodes that have chosen this one as their scout, and when each was last heard. They stay in the gossip view.
 #[derive(Debug, Default)]
-pub(crate) struct Tellers {
-    nodes: BTreeMap<NodeId, Time>,
+pub(crate) struct Group {
+    members: BTreeMap<NodeId, Time>,
     changed: bool,
 }
 
-impl Tellers {
-    pub(crate) fn heard(&mut self, node: NodeId, now: Time) {
-        if self.nodes.len() >= MAX_KEPT && !self.nodes.contains_key(&node) {
-            self.nodes.retain(|_, at| now.since(*at) < KEPT);
+impl Group {
+    /// A node said what runs there.
+    pub(crate) fn on_occupied(&mut self, node: NodeId, now: Time) {
+        if let Some(heard) = self.members.get_mut(&node) {
+            *heard = now;
+            return;
         }
-        if self.nodes.len() < MAX_KEPT || self.nodes.contains_key(&node) {
-            self.changed |= self.nodes.insert(node, now).is_none();
+        self.members.retain(|_, heard| now.since(*heard) < EXPIRY);
+        if self.members.len() < MAX_MEMBERS {
+            self.members.insert(node, now);
+            self.changed = true;
         }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = NodeId> {
-        self.nodes.keys().copied()
+    pub(crate) fn on_leave(&mut self, node: &NodeId) {
+        self.changed |= self.members.remove(node).is_some();
     }
 
-    /// Whether there is a new one since this was last asked.
+    pub(crate) fn members(&self, now: Time) -> impl Iterator<Item = NodeId> {
+        let members = self.members.iter();
+        members.filter_map(move |(node, heard)| (now.since(*heard) < EXPIRY).then_some(*node))
+    }
+
+    /// Whether a node has joined or left since this was last asked.
     pub(crate) const fn take_changed(&mut self) -> bool {
         std::mem::replace(&mut self.changed, false)
     }
 }
 
+/// The nodes among which this one looks for places as a scout.
+pub(crate) fn places(ctx: &mut Ctx<'_>) -> BTreeSet<NodeId> {
+    let gossip = ctx.gossip;
+    if is_one_group(gossip) {
+        return gossip.live().collect();
+    }
+    let mut places: BTreeSet<NodeId> = ctx.group.members(ctx.now).collect();
+    places.insert(ctx.me);
+    // Older versions choose other scouts, to tell and to ask. What gossip says has to do for them.
+    let is_scout = Scouts::in_view(gossip).contains(&ctx.me);
+    let sample = gossip
+        .members_from(&NodeId(ctx.rng.random()))
+        .take(ONE_GROUP);
+    let sample = sample.filter(|member| !is_scout || !member.fixed.is_some_and(knows_v5));
+    places.extend(sample.map(|member| member.node));
+    places
+}
+
 /// An owner looks for places for so many tasks in this node's group.
 pub(crate) fn on_find(owner: NodeId, request: u64, need: &Need<'_>, tasks: u32, ctx: &mut Ctx<'_>) {
-    let group = Group::of(&ctx.me, ctx.gossip);
-    let members = group
+    let gossip = ctx.gossip;
+    let members = places(ctx)
         .into_iter()
-        .flat_map(|group| group.members(ctx.gossip));
+        .filter_map(|node| gossip.member(&node));
     let view: Vec<_> = members.filter_map(known).collect();
     let plan = best_of(need, tasks, &view, ctx);
     let best = plan.candidates.iter().take(plan.probes.min(MAX_OFFERED));
@@ -94,6 +118,39 @@ pub(crate) fn on_find(owner: NodeId, request: u64, need: &Need<'_>, tasks: u32, 
             age_ms: u32::try_from(known.age.as_millis()).unwrap_or(u32::MAX),
         })
     });
-    let items = items.collect();
-    ctx.send(owner, JobMessage::Places { request, items });
+    let items: Vec<Place> = items.collect();
+    // Where this view lacks members, so does the owner's. It needs a place for each task, and one to spare.
+    let unknown = if is_one_group(gossip) || gossip.is_complete() {
+        0
+    } else {
+        tasks.saturating_add(1) as usize
+    };
+    let (records, parts) = gossip.records_of(items.iter().take(unknown).map(|place| place.node));
+    ctx.send(
+        owner,
+        JobMessage::Places {
+            request,
+            items,
+            records,
+            parts,
+        },
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_forgets_members_that_leave_or_fall_silent() {
+        let [leaves, silent, stays] = [1, 2, 3].map(|byte| NodeId([byte; 32]));
+        let mut group = Group::default();
+        for node in [leaves, silent, stays] {
+            group.on_occupied(node, Time::ZERO);
+        }
+        group.on_leave(&leaves);
+        group.on_occupied(stays, Time::ZERO + REPEAT);
+        assert!(group.members(Time::ZERO + 2 * REPEAT).eq([silent, stays]));
+        assert!(group.members(Time::ZERO + 3 * REPEAT).eq([stays]));
+    }
 }

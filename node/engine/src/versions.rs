@@ -18,3 +18,8 @@ pub(crate) const fn knows_v3(fixed: &NodeStatic) -> bool {
 pub(crate) const fn knows_v4(fixed: &NodeStatic) -> bool {
     fixed.protocol >= 4
 }
+
+/// Whether a node knows what came with version 5: members that choose their scouts, and leave them.
+pub(crate) const fn knows_v5(fixed: &NodeStatic) -> bool {
+    fixed.protocol >= 5
+}

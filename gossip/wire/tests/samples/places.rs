@@ -1,5 +1,5 @@
 //! What came with version 2 of the messages: questions for places, and where volumes are. Copies of volumes
-//! came with version 4.
+//! came with version 4, members that leave a group with version 5.
 
 #[path = "volumes.rs"]
 mod copies;
@@ -55,6 +55,12 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         load,
         age_ms: 7,
     }];
+    let places = |parts| JobMessage::Places {
+        request: 18,
+        items: items.clone(),
+        records: vec![],
+        parts,
+    };
     let home = VolumeHome {
         volume: "web-data".into(),
         term: 1,
@@ -72,7 +78,9 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         ("reports-noted", reports),
         ("occupied", JobMessage::Occupied(load)),
         ("find", find),
-        ("places", JobMessage::Places { request: 18, items }),
+        ("places", places(vec![])),
+        ("places-parts", places(vec![vec![1, 2, 3].into()])),
+        ("leave-group", JobMessage::LeaveGroup),
         ("volumes", JobMessage::Volumes(vec![home, given_up])),
         ("volumes-sum", JobMessage::VolumesSum(StaticHash([7; 16]))),
     ];

@@ -13,9 +13,9 @@ use super::queue::Key;
 use super::zones;
 use super::{Owner, Timer};
 use crate::context::Ctx;
-use crate::groups::Group;
+use crate::groups::{Scouts, is_one_group};
 use crate::need::{asks_hosts, need_of};
-use crate::scout::MAX_OFFERED;
+use crate::scout::{self, MAX_OFFERED};
 
 /// How many groups are looked into for a task.
 const GROUPS: usize = 2;
@@ -68,21 +68,16 @@ impl Owner {
             places: BTreeSet::new(),
         };
         let wanted = GROUPS + (tasks / TASKS_A_GROUP) as usize;
-        let groups = draw_groups(&need, wanted, ctx);
-        for group in &groups {
-            let scouts: Vec<NodeId> = group.scouts(ctx.gossip).collect();
-            if scouts.contains(&ctx.me) {
-                let members = group.members(ctx.gossip);
-                search.places.extend(members.map(|member| member.node));
-            } else if scouts.is_empty() {
-                return false;
+        let scouts = draw_scouts(&need, wanted, ctx);
+        if scouts.is_empty() {
+            return false;
+        }
+        for scout in scouts {
+            if scout == ctx.me {
+                search.places = scout::places(ctx);
             } else {
-                let scout = scouts[ctx.rng.random_range(0..scouts.len())];
                 search.silent.push(scout);
             }
-        }
-        if groups.is_empty() {
-            return false;
         }
         if search.silent.is_empty() {
             self.plan_round(request, key, Some(&search.places), ctx);
@@ -141,10 +136,17 @@ impl Owner {
     }
 }
 
-/// Groups by nodes drawn at random that have room, as far as is known here: so the emptier ones are drawn more often.
-fn draw_groups(need: &Need<'_>, wanted: usize, ctx: &mut Ctx<'_>) -> Vec<Group> {
+/// Scouts of nodes drawn at random that have room, as far as is known here: so emptier groups are drawn more often.
+fn draw_scouts(need: &Need<'_>, wanted: usize, ctx: &mut Ctx<'_>) -> Vec<NodeId> {
     let gossip = ctx.gossip;
-    let mut groups = Vec::with_capacity(wanted);
+    let all = Scouts::in_view(gossip);
+    let wanted = if all.know_all() && (is_one_group(gossip) || gossip.is_complete()) {
+        1
+    } else {
+        wanted
+    };
+    let wanted = wanted.min(all.len());
+    let mut scouts = Vec::with_capacity(wanted);
     for _ in 0..wanted * DRAWS {
         let start = NodeId(ctx.rng.random());
         let able = || {
@@ -155,15 +157,16 @@ fn draw_groups(need: &Need<'_>, wanted: usize, ctx: &mut Ctx<'_>) -> Vec<Group> 
         let Some(drawn) = roomy.or_else(|| able().next()) else {
             break;
         };
-        let Some(group) = Group::of(&drawn.node, gossip) else {
-            break;
-        };
-        if !groups.contains(&group) {
-            groups.push(group);
+        let mut theirs = all.of(&drawn.node);
+        theirs.retain(|scout| !scouts.contains(scout));
+        if theirs.contains(&ctx.me) {
+            scouts.push(ctx.me);
+        } else if !theirs.is_empty() {
+            scouts.push(theirs[ctx.rng.random_range(0..theirs.len())]);
         }
-        if groups.len() == wanted || group.is_whole() {
+        if scouts.len() == wanted {
             break;
         }
     }
-    groups
+    scouts
 }

@@ -118,3 +118,23 @@ fn a_host_refuses_a_task_that_others_who_came_meanwhile_would_slow() {
     assert_eq!(refused(1), Some(vec![(0, 1, Refusal::Changed)]));
     assert_eq!(refused(2), Some(vec![]));
 }
+
+#[test]
+fn an_owner_claims_places_that_its_view_lacked() {
+    // Views take minutes to fill: until then they are samples, as they are for good in a larger cluster.
+    let mut options = Options::new(400);
+    options.acquaintances = 8;
+    let mut world = World::new(4, options);
+    world.run_for(20 * SECOND);
+    let sent = record(&mut world);
+    let mut unknown = 0;
+    for owner in world.nodes().into_iter().take(30) {
+        let known: BTreeSet<NodeId> = world.engine(owner).unwrap().gossip().live().collect();
+        assert!((65..300).contains(&known.len()), "{}", known.len());
+        unknown += usize::from(!known.contains(&placed(&mut world, owner)));
+    }
+    assert!(unknown >= 10, "{unknown} of 30");
+    let sent = sent.borrow();
+    let is_probe = |(.., message): &(_, _, _)| matches!(message, JobMessage::Probe { .. });
+    assert!(!sent.iter().any(is_probe));
+}
