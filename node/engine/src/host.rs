@@ -513,7 +513,7 @@ impl Host {
             self.measured
                 .extend(held.cpu.end().map(|threads| Measurement {
                     class: held.class().name.clone(),
-                    what: Measured::Wanted(threads),
+                    what: held.cpu.usage(threads),
                 }));
         }
         self.leases.end(task, held.epoch, outcome != Outcome::Lost);

@@ -104,6 +104,9 @@ pub struct CpuTime {
     pub lost: Duration,
     /// For how long its threads, summed up, wanted the CPU in the rest.
     pub wanted: Duration,
+    /// How many bytes it has read from disks and written to them, if the kernel tells.
+    #[serde(default)]
+    pub disk_bytes: Option<u64>,
 }
 
 /// What the executor says about a placement.

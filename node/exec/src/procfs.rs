@@ -171,7 +171,8 @@ pub(crate) fn keyed(path: &Path, key: &str) -> Option<u64> {
     keyed_in(&fs::read_to_string(path).ok()?, key)
 }
 
-fn keyed_in(text: &str, key: &str) -> Option<u64> {
+/// The same in a text.
+pub(crate) fn keyed_in(text: &str, key: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         line.strip_prefix(key)?
             .strip_prefix(' ')?

@@ -439,9 +439,11 @@ fn suffers(row: &Row, general: &General) -> [Sensed; N] {
                 };
                 #[allow(clippy::cast_precision_loss)]
                 let rest = (1.0 - HARDEST) / (N - 1) as f64;
-                let felt: [f64; N] = std::array::from_fn(|r| {
+                let mut felt: [f64; N] = std::array::from_fn(|r| {
                     NOMINAL[level] * if r == resource { HARDEST } else { rest }
                 });
+                // As in `Profile::suffered`, which made the cell.
+                felt[..first].fill(0.0);
                 let sum = 1.0 + (0..N).map(|r| felt[r] * at[r + 1]).sum::<f64>();
                 let told = at[0] + libm::log(sum);
                 let slope = Column::from_fn(|r, _| if r == 0 { 1.0 } else { felt[r - 1] / sum });

@@ -192,7 +192,8 @@ fn programs(dir: &Path) -> Result<Vec<Program>, BenchError> {
             b"eeettaoinshr dlu"[(state >> 28) as usize]
         })
         .collect();
-    std::fs::write(&file, text).map_err(BenchError::io("a file to work on"))?;
+    let written = std::fs::write(&file, text).and_then(|()| std::fs::File::open(&file)?.sync_all());
+    written.map_err(BenchError::io("a file to work on"))?;
     let file = file.display().to_string();
     let this = std::env::current_exe().map_err(BenchError::io("this program's own file"))?;
     let this = this.display().to_string();
@@ -218,10 +219,13 @@ fn programs(dir: &Path) -> Result<Vec<Program>, BenchError> {
     let mut programs = Vec::new();
     for (name, least, command) in all {
         let mut much = least;
-        let mut took = time(&command(much), 1)?;
+        // The faster of two runs: a first one may wait for caches, or for what others left to the disk.
+        let best =
+            |much| Ok::<_, BenchError>(time(&command(much), 1)?.min(time(&command(much), 1)?));
+        let mut took = best(much)?;
         while took < 0.4 {
             much *= 2;
-            took = time(&command(much), 1)?;
+            took = best(much)?;
         }
         #[allow(
             clippy::cast_possible_truncation,
@@ -410,7 +414,7 @@ impl Cluster {
         }
         self.pairs(program, RUNS[1], watch).await?;
         let loops = ["sh", "-c", LOOPS].map(str::to_owned);
-        // In its own session, as tasks are in theirs: the kernel shares a core between sessions first.
+        // In one session with the program, as tasks are in their runner's: the kernel shares a core between sessions first.
         let own = Running::start(0, &loops)?;
         for _ in 0..RUNS[2] {
             watch.beside_loops.push(time(&program.command, 1)?);

@@ -157,6 +157,12 @@ impl Measured {
         added
     }
 
+    /// How many values of a cell count.
+    pub(crate) fn count(&self, class: &str, column: &str) -> u32 {
+        let key = (class.to_owned(), column.to_owned());
+        self.own.get(&key).map_or(0, |own| own.count)
+    }
+
     /// How many values of a cell did not belong to the others, and do not count.
     pub(crate) fn set_aside(&self, class: &str, column: &str) -> u32 {
         let key = (class.to_owned(), column.to_owned());

@@ -67,6 +67,13 @@ impl Gossip {
         self.set_observe();
     }
 
+    /// How many values of a cell are known here. The table lags behind this node's own: those are told when they have doubled.
+    pub fn known_values(&self, class: &str, column: &str) -> f64 {
+        let told = self.table.summary(class, column, self.date());
+        let own = f64::from(self.measured.count(class, column));
+        told.map_or(0.0, |told| told.count.max(own))
+    }
+
     /// How many values of a cell that this node measured do not belong to its others, and do not count.
     pub fn set_aside(&self, class: &str, column: &str) -> u32 {
         self.measured.set_aside(class, column)

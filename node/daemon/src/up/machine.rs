@@ -176,6 +176,7 @@ fn sample(sensor: &mut Sensor, felt: &Felt, clock: Clock, samples: &mpsc::Sender
                 over: task.over,
                 lost: task.lost,
                 wanted: task.wanted,
+                disk_bytes: task.disk_bytes,
             };
             (task.task, task.epoch, time)
         });

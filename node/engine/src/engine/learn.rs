@@ -47,7 +47,15 @@ impl Engine {
                     let all: Vec<_> = excess.into_iter().enumerate().collect();
                     self.learn_exerted(class, &all, now);
                 }
-                Measured::Wanted(threads) => self.learn_threads(class, threads, now),
+                Measured::Used {
+                    threads,
+                    spares_disks,
+                } => {
+                    self.learn_threads(class, threads, now);
+                    if spares_disks {
+                        self.learn_exerted(class, &[(IO, 0.0)], now);
+                    }
+                }
             }
         }
         let date = self.gossip.date();
@@ -148,19 +156,15 @@ impl Engine {
         }
         let platform = &self.gossip.my_fixed().platform;
         let suffered = profile.slowdown(&felt).mean;
-        let known = learned.timed(id) >= BASELINE;
-        let alone = learned.estimate(id, platform).filter(|_| known);
-        let mut told = Vec::new();
+        let alone = learned.estimate(id, platform);
         let platform = column_name(Column::Platform(platform));
+        let is_known_here = self.gossip.known_values(class, &platform) >= BASELINE;
+        let alone = alone.filter(|_| is_known_here || learned.timed(id) >= BASELINE);
+        let mut told = Vec::new();
         // The more is to be taken off, the less is certain what is left.
         let slowed = libm::log(seconds) - log + suffered;
-        let date = self.gossip.date();
-        let is_known = |column: &str| {
-            let summary = self.gossip.observations().summary(class, column, date);
-            summary.is_some_and(|known| known.count >= BASELINE)
-        };
         let disks_shared = !met.alone && met.excess[IO] > DISKS_SHARED;
-        if (slowed < TOO_SLOW && !disks_shared) || !is_known(&platform) {
+        if (slowed < TOO_SLOW && !disks_shared) || !is_known_here {
             told.push((platform, log - suffered));
         }
         if let Some((column, alone)) = Column::pressed(&felt).zip(alone) {

@@ -19,6 +19,8 @@ const SPANS: [Duration; 3] = [
 ];
 /// A task never counts as slowed down by more than this.
 const MOST: f64 = 64.0;
+/// A task that reads and writes fewer bytes a second than this keeps nobody from a disk: a few pages.
+const DISK_IDLE: u64 = 16 << 10;
 
 /// What a span of a task's CPU time says.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -36,7 +38,16 @@ impl CpuTime {
             over: self.over.saturating_sub(before.over),
             lost: self.lost.saturating_sub(before.lost),
             wanted: self.wanted.saturating_sub(before.wanted),
+            disk_bytes: self
+                .disk_bytes
+                .map(|bytes| bytes.saturating_sub(before.disk_bytes.unwrap_or(0))),
         }
+    }
+
+    /// Whether the task is known to have left disks alone.
+    fn spares_disks(self) -> bool {
+        let most = DISK_IDLE.saturating_mul(self.over.as_secs().max(1));
+        self.disk_bytes.is_some_and(|bytes| bytes <= most)
     }
 
     /// What it says; none if it is too short for that.
@@ -84,6 +95,14 @@ impl CpuMeter {
         span.share().map(|share| share.threads)
     }
 
+    /// What a task whose threads were just counted uses.
+    pub(super) fn usage(&self, threads: f64) -> Measured {
+        Measured::Used {
+            threads,
+            spares_disks: self.total.spares_disks(),
+        }
+    }
+
     /// The CPU that it uses, in millicores.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
     pub(super) fn used(&self) -> u32 {
@@ -114,7 +133,7 @@ impl Host {
             used += held.cpu.used();
             self.measured.extend(threads.map(|threads| Measurement {
                 class: held.class().name.clone(),
-                what: Measured::Wanted(threads),
+                what: held.cpu.usage(threads),
             }));
         }
         // Without that their use is part of the machine's.
@@ -131,6 +150,7 @@ mod tests {
             over: Duration::from_millis(over),
             lost: Duration::from_millis(lost),
             wanted: Duration::from_millis(wanted),
+            disk_bytes: None,
         }
     }
 

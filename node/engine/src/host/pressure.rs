@@ -33,8 +33,13 @@ pub(crate) enum Measured {
     Ran(f64, Conditions),
     /// The host's excess grew by this when a task came, or shrank by it when it went.
     Exerted(Excess),
-    /// So many threads of a task want the CPU at a time.
-    Wanted(f64),
+    /// What a task uses, which is known whatever runs beside it.
+    Used {
+        /// How many of its threads want the CPU at a time.
+        threads: f64,
+        /// Whether it is known to leave disks alone.
+        spares_disks: bool,
+    },
 }
 
 /// What others did to a task while it ran.
@@ -155,7 +160,9 @@ impl PressureHistory {
         let passed = u64::try_from(now.since(self.at).as_micros()).unwrap_or(u64::MAX);
         let grown = |sum: u64, milli: u32| sum.saturating_add(passed.saturating_mul(milli.into()));
         let [cpu, memory, io, network] = self.present;
-        let present = [cpu, memory, self.io_caused.unwrap_or(io), network];
+        // What a task causes is learned while it is alone: then the sensor counts, or the belief would feed itself.
+        let io = self.io_caused.filter(|_| self.running > 1).unwrap_or(io);
+        let present = [cpu, memory, io, network];
         Sums {
             excess: std::array::from_fn(|at| grown(self.sums.excess[at], present[at])),
             running: grown(self.sums.running, self.running.saturating_mul(1_000)),
@@ -211,6 +218,19 @@ mod tests {
         pressed.sample([0, 0, 51, 0].into(), 2, at + 2 * second);
         let met = pressed.since(&start, cpu, at + 3 * second);
         assert_eq!((met.excess, met.alone), ([2.0, 0.0, 0.125, 0.0], false));
+    }
+
+    #[test]
+    fn what_is_believed_of_a_lone_task_is_not_measured_again() {
+        let (cpu, second) = (CpuTime::default(), Duration::from_secs(1));
+        for (running, expected) in [(1, 4.0), (2, 0.5)] {
+            let mut pressed = PressureHistory::default();
+            pressed.sample([0, 0, 204, 0].into(), running, Time::ZERO);
+            pressed.io_is_caused(0.5);
+            let start = pressed.mark(cpu, Time::ZERO);
+            let met = pressed.since(&start, cpu, Time::ZERO + second);
+            assert_eq!(met.excess, [0.0, 0.0, expected, 0.0]);
+        }
     }
 
     #[test]

@@ -36,6 +36,8 @@ pub struct TaskCpu {
     pub lost: Duration,
     /// For how long its threads, summed up, wanted the CPU in the rest.
     pub wanted: Duration,
+    /// How many bytes it has read from disks and written to them, if the kernel tells.
+    pub disk_bytes: Option<u64>,
 }
 
 /// How long threads ran, and how long they were ready and did not run, in nanoseconds.
@@ -94,6 +96,8 @@ impl Tasks {
                 },
             };
             let span = meter.measure(threads, used_by(processes), elapsed, cpus);
+            meter.total.disk_bytes =
+                disk_bytes(processes).map(|now| now.max(meter.total.disk_bytes.unwrap_or(0)));
             if span.lost + span.wanted >= elapsed / LEAST_SHARE {
                 lost += span.lost;
                 active += span.lost + span.wanted.min(elapsed - span.lost);
@@ -158,6 +162,7 @@ impl Meter {
             over: Duration::ZERO,
             lost: Duration::ZERO,
             wanted: Duration::ZERO,
+            disk_bytes: None,
         };
         let meter = Self {
             total,
@@ -273,6 +278,19 @@ fn used_by(processes: &[u32]) -> u64 {
     let stats = processes.iter().filter_map(|pid| procfs::stat(*pid));
     let ticks = stats.map(|stat| stat.own_ticks.saturating_add(stat.children_ticks));
     nanos_of(ticks.fold(0, u64::saturating_add))
+}
+
+/// What processes, and those that they waited for, have read from disks and written to them. Only root learns that of
+/// another user's.
+fn disk_bytes(processes: &[u32]) -> Option<u64> {
+    processes.iter().try_fold(0, |sum: u64, pid| {
+        let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+        let bytes = |key| procfs::keyed_in(&text, key);
+        Some(
+            sum.saturating_add(bytes("read_bytes:")?)
+                .saturating_add(bytes("write_bytes:")?),
+        )
+    })
 }
 
 fn nanos_of(ticks: u64) -> u64 {

@@ -144,6 +144,10 @@ impl World {
         let running = tasks.filter(|(_, runs)| runs.ended.is_none());
         let times = running.map(|(task, runs)| {
             runs.use_cpu(truth.threads(runs.class), now);
+            // One that presses on disks moves a byte a microsecond.
+            let [_, _, io, _] = truth.pressure(0, std::iter::once(runs.class));
+            let moved = u64::try_from(runs.cpu.over.as_micros()).unwrap_or(u64::MAX);
+            runs.cpu.disk_bytes = Some(if io > 0 { moved } else { 0 });
             (*task, runs.epoch, runs.cpu)
         });
         let times = Input::CpuTimes(times.collect());

@@ -113,3 +113,40 @@ fn beliefs_are_true_after_ten_runs_and_do_not_drift() {
     }
     scene.judge("after a hundred more", true);
 }
+
+#[test]
+fn a_class_that_never_ran_alone_is_not_taken_to_write_as_others_do() {
+    let (busy, disk) = (0, 3);
+    let mut scene = Scene::new(2);
+    for _ in 0..3 {
+        scene.run(&[disk]);
+        scene.run(&[busy, busy]);
+    }
+    scene.world.run_for(20 * SECOND);
+    let learned = scene.world.engine(scene.node).unwrap().learned();
+    let io = |class: usize| learned.profile(ClassId::of(CLASSES[class].0)).excess()[2];
+    assert!(
+        io(disk) > 0.4 && io(busy) < 0.1,
+        "{} {}",
+        io(disk),
+        io(busy)
+    );
+}
+
+#[test]
+fn pairs_do_not_spoil_the_time_of_three_runs_alone() {
+    let disk = 3;
+    let mut scene = Scene::new(3);
+    for _ in 0..3 {
+        scene.run(&[disk]);
+        // The table says two runs after the third as well.
+        scene.world.run_for(20 * SECOND);
+    }
+    scene.run(&[disk, disk]);
+    scene.world.run_for(20 * SECOND);
+    let learned = scene.world.engine(scene.node).unwrap().learned();
+    let id = ClassId::of("disk");
+    let alone = learned.estimate(id, "any").unwrap().mean.exp();
+    assert!((alone - 5.0).abs() < 0.05, "{alone} s");
+    assert!(learned.profile(id).suffered > 0.0);
+}
