@@ -269,7 +269,6 @@ async fn one(part: Part, report: &mut Report, scale: &Scale) -> Result<(), Bench
             for nodes in [1, 4] {
                 rate::run(report, scale, nodes).await?;
             }
-            rate::rival(report, scale).await?;
         }
         Part::Idle => {
             for nodes in scale.idle_clusters {

@@ -50,6 +50,8 @@ pub struct Messages {
     /// Questions about live state on the way of a placement: probes, reservations, waits, pulls,
     /// bounces; each with its answer counts once.
     pub live: u64,
+    /// Claims that engines sent, refused and repeated ones too.
+    pub claims: u64,
     /// All messages of placement: the live ones with their answers, claims, reports, cancels.
     pub placement: u64,
     /// Bytes of those, where the policy has a wire format; estimated with 64 per message elsewhere.

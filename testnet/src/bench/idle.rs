@@ -45,8 +45,8 @@ pub(crate) async fn idle(
         let measure = Measure::median(IDLE, what, nodes, unit, &each(value));
         report.add(aim.map(Aim::Below).into_iter().fold(measure, Measure::aim));
     };
-    // 25 MB, as people who sell memory count.
-    add("daemon, resident", "MB", Some(25.0), &|_, last| {
+    // 20 MB, as people who sell memory count.
+    add("daemon, resident", "MB", Some(20.0), &|_, last| {
         last.daemon.rss / 1e6
     });
     add("daemon, proportional", "MB", None, &|_, last| {
@@ -59,14 +59,14 @@ pub(crate) async fn idle(
         last.runner.pss / 1e6
     });
     let percent = |first: Weight, last: Weight| 100.0 * (last.cpu - first.cpu) / seconds;
-    add("daemon, CPU of one core", "%", Some(0.5), &|first, last| {
+    add("daemon, CPU of one core", "%", Some(0.2), &|first, last| {
         percent(first.daemon, last.daemon)
     });
     add("runner, CPU of one core", "%", None, &|first, last| {
         percent(first.runner, last.runner)
     });
     if nodes > 1 {
-        let aim = (nodes == 20).then_some(1024.0);
+        let aim = (nodes == 20).then_some(500.0);
         add(
             "gossip per node, both directions",
             "B/s",

@@ -43,7 +43,7 @@ pub(crate) async fn run(
 }
 
 fn add(report: &mut Report, nodes: usize, what: &str, sample: &Sample, aims: bool) {
-    for (percent, aim) in [(50, Some(2.0)), (90, None), (99, Some(10.0))] {
+    for (percent, aim) in [(50, Some(1.5)), (90, None), (99, Some(6.0))] {
         let name = format!("{what}, p{percent}");
         let value = sample.percentile(percent);
         let measure = Measure::one(PART, name, nodes, "ms", value).of(sample.len());

@@ -53,6 +53,9 @@ pub(crate) struct Args {
     /// Only rows whose name contains this
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
+    /// Of the row of learning: so many machines, which begin knowing nothing or are told the truth
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..=100_000))]
+    nodes: Option<u32>,
     /// Measured data to read; rows that need them are skipped without
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -67,7 +70,7 @@ pub(crate) struct Args {
 /// A row by its name.
 type Make<'a> = (&'static str, Box<dyn Fn() -> Result<Row, String> + 'a>);
 
-fn makers(quick: bool, data: Option<&Path>) -> Vec<Make<'_>> {
+fn makers(quick: bool, nodes: Option<u32>, data: Option<&Path>) -> Vec<Make<'_>> {
     vec![
         ("M/M/1", Box::new(move || queues::single_servers(quick))),
         ("Sparrow", Box::new(move || queues::sparrow(quick))),
@@ -81,7 +84,10 @@ fn makers(quick: bool, data: Option<&Path>) -> Vec<Make<'_>> {
             "interference",
             Box::new(move || fleets::interference(quick, data)),
         ),
-        (LEARNING, Box::new(move || learning::learning(quick, data))),
+        (
+            LEARNING,
+            Box::new(move || learning::learning(quick, nodes, data)),
+        ),
         ("scale", Box::new(move || queues::scale(quick))),
         ("faults", Box::new(move || faults::faults(quick))),
         ("parts", Box::new(move || parts::parts(quick))),
@@ -119,13 +125,13 @@ fn run(args: &Args) -> Result<ExitCode, String> {
     }
     let only = args.only.as_deref().unwrap_or("").to_lowercase();
     let mut rows = Vec::new();
-    for (name, make) in makers(args.quick, data) {
+    for (name, make) in makers(args.quick, args.nodes, data) {
         if name.to_lowercase().contains(&only) {
             rows.push(make()?);
         }
     }
     if rows.is_empty() {
-        let known: Vec<_> = makers(args.quick, data)
+        let known: Vec<_> = makers(args.quick, args.nodes, data)
             .iter()
             .map(|(name, _)| *name)
             .collect();
@@ -267,7 +273,7 @@ mod tests {
     #[test]
     fn every_row_is_made_and_every_aim_has_its_runs() {
         for quick in [true, false] {
-            for (name, make) in makers(quick, None) {
+            for (name, make) in makers(quick, None, None) {
                 let row = make().unwrap();
                 assert_eq!(row.name, name);
                 assert!(

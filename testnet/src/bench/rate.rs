@@ -9,6 +9,7 @@ use std::time::Instant;
 use starling_api::EventKind;
 
 use super::hq::Hq;
+use super::procs::weigh;
 use super::report::{Aim, Measure, Report};
 use super::stats::Sample;
 use super::world::{News, World, all_well, job};
@@ -17,63 +18,119 @@ use super::{BenchError, Scale};
 const PART: &str = "no-op tasks per second";
 /// The command, in the loop as in the tasks.
 pub(crate) const NO_OP: &str = "/bin/true";
-/// What HyperQueue reached on four workers on a machine like the one of `BASELINES.md`.
-const RIVAL: f64 = 1_380.0;
+/// The size of the cluster that the aims are for.
+const JUDGED: usize = 4;
 
-/// Measures a cluster of so many nodes.
+/// What was measured, round by round.
+#[derive(Default)]
+struct Rounds {
+    floors: Vec<f64>,
+    floors_of_two: Vec<f64>,
+    rates: Vec<f64>,
+    of_floor: Vec<f64>,
+    owner_cpu: Vec<f64>,
+    rival: Vec<f64>,
+    of_rival: Vec<f64>,
+}
+
+/// Measures a cluster of so many nodes, in turns with HyperQueue on as many workers where that is on the machine.
 pub(crate) async fn run(
     report: &mut Report,
     scale: &Scale,
     nodes: usize,
 ) -> Result<(), BenchError> {
+    let hq = Hq::find();
+    if hq.is_none() && nodes == JUDGED {
+        report.skip("hq (HyperQueue) is not on this machine: skipped");
+    }
     let world = World::start(&scale.exe, nodes).await?;
     through(&world, scale.rate_tasks / 10).await?;
-    let (mut floors, mut pairs, mut rates, mut shares) = (vec![], vec![], vec![], vec![]);
+    let owner_cpu = || {
+        world.members()[0]
+            .pid()
+            .and_then(weigh)
+            .map_or(f64::NAN, |weight| weight.cpu)
+    };
+    let mut rounds = Rounds::default();
     for _ in 0..scale.rate_rounds {
         let before = floor(scale.floor_spawns, 1).await?;
+        let cpu = owner_cpu();
         let rate = through(&world, scale.rate_tasks).await?;
+        rounds
+            .owner_cpu
+            .push(1e3 * (owner_cpu() - cpu) / f64::from(scale.rate_tasks));
         let after = floor(scale.floor_spawns, 1).await?;
-        pairs.push(floor(scale.floor_spawns, 2).await?);
-        shares.push(100.0 * rate / ((before + after) / 2.0));
-        floors.extend([before, after]);
-        rates.push(rate);
+        rounds
+            .floors_of_two
+            .push(floor(scale.floor_spawns, 2).await?);
+        rounds
+            .of_floor
+            .push(100.0 * rate / f64::midpoint(before, after));
+        rounds.floors.extend([before, after]);
+        rounds.rates.push(rate);
+        if let Some(hq) = &hq {
+            match hq.rate(nodes, scale.rate_tasks).await {
+                Ok(rival) => {
+                    rounds.rival.push(rival);
+                    rounds.of_rival.push(100.0 * rate / rival);
+                }
+                Err(error) => report.skip(format!("hq with {nodes} worker(s) failed: {error}")),
+            }
+        }
     }
     world.stop().await;
-    let sample = |values: Vec<f64>| values.into_iter().collect::<Sample>();
-    let median =
-        |what, nodes, unit, values| Measure::median(PART, what, nodes, unit, &sample(values));
-    report.add(median(
+    let mut add = |what, nodes, unit, values: Vec<f64>, aim: Option<Aim>| {
+        if !values.is_empty() {
+            let sample: Sample = values.into_iter().collect();
+            let measure = Measure::median(PART, what, nodes, unit, &sample);
+            let aim = aim.filter(|_| nodes == JUDGED);
+            report.add(aim.into_iter().fold(measure, Measure::aim));
+        }
+    };
+    let at_least = |percent| Some(Aim::AtLeast(percent));
+    add(
         "floor: a bare loop of spawn and wait",
         0,
         "/s",
-        floors,
-    ));
-    report.add(median("the same on two threads", 0, "/s", pairs));
-    let rate = median("one job of no-op tasks", nodes, "/s", rates);
-    report.add(if nodes == 4 {
-        rate.aim(Aim::AtLeast(RIVAL))
-    } else {
-        rate
-    });
-    report.add(median("share of the floor", nodes, "%", shares).aim(Aim::AtLeast(60.0)));
-    Ok(())
-}
-
-/// HyperQueue's numbers, where it is.
-pub(crate) async fn rival(report: &mut Report, scale: &Scale) -> Result<(), BenchError> {
-    let Some(hq) = Hq::find() else {
-        report.skip("hq (HyperQueue) is not on this machine: skipped");
-        return Ok(());
-    };
-    for workers in [1, 4] {
-        match hq.rate(workers, scale.rate_tasks).await {
-            Ok(rate) => {
-                let what = "HyperQueue, one array of no-op tasks (workers)";
-                report.add(Measure::one(PART, what, workers, "/s", rate));
-            }
-            Err(error) => report.skip(format!("hq with {workers} worker(s) failed: {error}")),
-        }
-    }
+        rounds.floors,
+        None,
+    );
+    add(
+        "the same on two threads",
+        0,
+        "/s",
+        rounds.floors_of_two,
+        None,
+    );
+    add("one job of no-op tasks", nodes, "/s", rounds.rates, None);
+    add(
+        "share of the floor",
+        nodes,
+        "%",
+        rounds.of_floor,
+        at_least(125.0),
+    );
+    add(
+        "CPU of the owner's daemon per task",
+        nodes,
+        "ms",
+        rounds.owner_cpu,
+        Some(Aim::Below(0.2)),
+    );
+    add(
+        "HyperQueue, one array of no-op tasks (workers)",
+        nodes,
+        "/s",
+        rounds.rival,
+        None,
+    );
+    add(
+        "share of HyperQueue's",
+        nodes,
+        "%",
+        rounds.of_rival,
+        at_least(130.0),
+    );
     Ok(())
 }
 

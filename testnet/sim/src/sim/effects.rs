@@ -230,8 +230,10 @@ impl Tally {
             Some(b'j') => {
                 messages.placement += 1;
                 messages.placement_bytes += size;
-                if let Some(b'p' | b'w' | b'i') = frame.get(6) {
-                    messages.live += 1;
+                match frame.get(6) {
+                    Some(b'p' | b'w' | b'i') => messages.live += 1,
+                    Some(b'c') => messages.claims += 1,
+                    _ => {}
                 }
             }
             _ => {}

@@ -237,13 +237,7 @@ pub(super) fn interference(quick: bool, data: Option<&Path>) -> Result<Row, Stri
     }
     let (mut settings, mut aims) = (Vec::new(), Vec::new());
     for (truth, text, base) in truths {
-        let cases = [
-            (0.1, 0.92, BUDGET),
-            (0.5, 0.88, BUDGET),
-            (0.1, 0.92, WIDE),
-            (0.5, 0.88, WIDE),
-        ];
-        for (ratio, asked, budget) in cases {
+        for (ratio, budget) in [(0.1, BUDGET), (0.5, BUDGET), (0.1, WIDE), (0.5, WIDE)] {
             let service = 1.0 / ratio;
             // The wide budget shows what the age of views costs: a small fleet shows it, too.
             let (nodes, length, seeds) = if quick || budget == WIDE {
@@ -269,7 +263,7 @@ pub(super) fn interference(quick: bool, data: Option<&Path>) -> Result<Row, Stri
             settings.push(setting.service(service).at_most(seeds));
             let of = |policy| cell(name.as_str(), policy, "performance_mean");
             aims.push(Aim::over(of(STARLING), of("p2c"), Bound::AtLeast(1.3)));
-            aims.push(Aim::over(of(STARLING), of("oracle"), Bound::AtLeast(asked)));
+            aims.push(Aim::over(of(STARLING), of("oracle"), Bound::AtLeast(0.95)));
         }
     }
     Ok(Row {

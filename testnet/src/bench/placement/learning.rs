@@ -5,12 +5,13 @@
 use std::path::Path;
 
 use super::fleets::LOW_RANK;
-use super::measure::{CURVE, CURVE_HEADS, NEVER_ENDED, SLOW};
+use super::measure::{ASKED, CURVE, CURVE_HEADS, LAST_THIRD, NEVER_ENDED, SLOW};
 use super::queues::column;
 use super::row::{Aim, Bound, Column, Row, Setting, cell};
 
 const STARLING: &str = "starling";
 const BLIND: &str = "starling:-classes";
+const TOLD: &str = "knowing the truth";
 /// A task's work in seconds.
 const SERVICE: f64 = 60.0;
 /// Offered work to the cores, by speeds alone: contention makes plain two choices reserve about three
@@ -56,16 +57,30 @@ drain = "10m"
     )
 }
 
-/// The row.
-pub(super) fn learning(quick: bool, data: Option<&Path>) -> Result<Row, String> {
-    let nodes = if quick { 100 } else { 500 };
+/// How near to the central greedy placement is to come, and at what cost.
+fn aims_at_any_size() -> Vec<Aim> {
+    let told = |measure| cell(TOLD, STARLING, measure);
+    let cold = |policy, measure| cell("cold", policy, measure);
+    let mean = "performance_mean";
+    vec![
+        Aim::over(told(mean), cold("oracle", mean), Bound::AtLeast(0.96)),
+        Aim::alone(told(ASKED), Bound::AtMost(4.0)),
+        Aim::over(
+            cold(STARLING, LAST_THIRD),
+            cold("oracle", LAST_THIRD),
+            Bound::AtLeast(0.93),
+        ),
+        Aim::over(cold(STARLING, SLOW), cold("p2c", SLOW), Bound::AtMost(0.7)),
+    ]
+}
+
+/// The row. With a given `size` it has only the settings that sizes are compared by.
+pub(super) fn learning(quick: bool, size: Option<u32>, data: Option<&Path>) -> Result<Row, String> {
+    let nodes = size.unwrap_or(if quick { 100 } else { 500 });
     let length = if quick { 420.0 } else { 600.0 };
     // As many tasks of each class in a small fleet as in a large one.
-    let truth = if quick {
-        LOW_RANK.replace("classes = 40", "classes = 10")
-    } else {
-        LOW_RANK.to_owned()
-    };
+    let classes = (nodes / 10).clamp(10, 40);
+    let truth = LOW_RANK.replace("classes = 40", &format!("classes = {classes}"));
     let low_rank = truth.as_str();
     let cold = "kind = \"learned\"";
     let told = "kind = \"given\"\nerror = 0";
@@ -75,10 +90,11 @@ pub(super) fn learning(quick: bool, data: Option<&Path>) -> Result<Row, String> 
     );
     let here = Path::new("");
     let budget = format!("byte_budget = {MORE}");
-    let all = [STARLING, BLIND, "p2c", "oracle"];
+    let mut all = vec![STARLING, BLIND, "p2c", "oracle"];
+    all.retain(|policy| size.is_none() || *policy != BLIND);
     let mut wanted = vec![
         ("cold", low_rank, here, cold, "", &all[..]),
-        ("knowing the truth", low_rank, here, told, "", &all[..1]),
+        (TOLD, low_rank, here, told, "", &all[..1]),
         (
             "cold, more gossip",
             low_rank,
@@ -98,22 +114,25 @@ pub(super) fn learning(quick: bool, data: Option<&Path>) -> Result<Row, String> 
     ];
     let mut skipped = Vec::new();
     match data {
+        _ if size.is_some() => wanted.truncate(2),
         Some(data) => {
             let pairs = "gavel = \"dev/gavel_pairs.csv\"";
             wanted.push(("cold, Gavel's pairs", pairs, data, cold, "", &all[..]));
         }
         None => skipped.push("Gavel's pairs: no measured data (--data)".to_owned()),
     }
-    let (mut settings, mut aims) = (Vec::new(), Vec::new());
-    let parted = cell("cold, parted", STARLING, CURVE[9]);
-    let whole = cell("cold", STARLING, CURVE[9]);
-    aims.push(Aim::over(parted, whole, Bound::AtLeast(0.95)));
+    let (mut settings, mut aims) = (Vec::new(), aims_at_any_size());
+    if size.is_none() {
+        let parted = cell("cold, parted", STARLING, CURVE[9]);
+        let whole = cell("cold", STARLING, CURVE[9]);
+        aims.push(Aim::over(parted, whole, Bound::AtLeast(0.95)));
+    }
     for (name, truth, base, beliefs, more, players) in wanted {
         let text = text(truth, nodes, LOAD, length, beliefs, more);
         settings.push(Setting::new(name, text, base, players)?.service(SERVICE));
         let of = |policy, measure| cell(name, policy, measure);
         aims.push(Aim::alone(of(STARLING, NEVER_ENDED), Bound::AtMost(0.0)));
-        if players.len() > 1 {
+        if players.len() > 1 && size.is_none() {
             let ours = of(STARLING, "performance_mean");
             let oracle = of("oracle", "performance_mean");
             aims.push(Aim::over(ours, oracle, Bound::AtLeast(0.97)));
@@ -125,10 +144,12 @@ pub(super) fn learning(quick: bool, data: Option<&Path>) -> Result<Row, String> 
     }
     let mut columns = vec![
         column("performance_mean", "performance"),
+        column(LAST_THIRD, "last third"),
         column(SLOW, "under 0.8"),
         column("waiting_mean", "waiting s"),
         column("reserved", "slots used"),
         column("live_per_task", "live/task"),
+        column(ASKED, "with claims"),
         column("placement_per_task", "messages/task"),
         column("view_age_mean", "view age s"),
     ];
@@ -138,17 +159,20 @@ pub(super) fn learning(quick: bool, data: Option<&Path>) -> Result<Row, String> 
             .zip(CURVE_HEADS)
             .map(|(measure, head)| Column { measure, head }),
     );
+    let mut about = format!(
+        "{nodes} machines of two slots and six platforms, {classes} classes, tasks of {SERVICE} s of \
+         work, load {LOAD} by speeds alone; nothing is known at the start; performance by tenths \
+         of the tasks in the order of their submission"
+    );
+    if size.is_none() {
+        let (from, to) = (CUT.0, CUT.0 + CUT.1);
+        about += &format!(
+            "; more gossip: {MORE} B/s instead of 4,096; parted: halves from {from} s to {to} s"
+        );
+    }
     Ok(Row {
         name: "learning",
-        about: format!(
-            "{nodes} machines of two slots and six platforms, {} classes, tasks of {SERVICE} s of \
-             work, load {LOAD} by speeds alone; nothing is known at the start; performance by tenths \
-             of the tasks in the order of their submission; more gossip: {MORE} B/s \
-             instead of 4,096; parted: halves from {} s to {} s",
-            if quick { 10 } else { 40 },
-            CUT.0,
-            CUT.0 + CUT.1
-        ),
+        about,
         columns,
         settings,
         aims,

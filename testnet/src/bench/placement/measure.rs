@@ -24,6 +24,10 @@ pub(super) const AGE: &str = "view age/S";
 /// Tasks that were submitted and never ended, measured or not; not those of a run cut short.
 pub(super) const NEVER_ENDED: &str = "never ended";
 
+/// Questions and claims per task.
+pub(super) const ASKED: &str = "questions and claims";
+/// Mean performance of the last third of the tasks, in the order of their submission.
+pub(super) const LAST_THIRD: &str = "last third";
 /// The share of tasks whose performance is below 0.8.
 pub(super) const SLOW: &str = "slow";
 /// Mean performance by tenths of all tasks, in the order of their submission.
@@ -64,7 +68,9 @@ pub(super) fn measure(setting: &Setting, case: &Case, outcome: Outcome) -> Measu
     values.insert(BYTES, bytes);
     let ends = outcome.tasks.iter().filter(|task| task.ended.is_none());
     values.insert(NEVER_ENDED, ends.count() as f64);
-    let curve = curve(&outcome);
+    values.insert(ASKED, (sent.live + sent.claims) as f64 / tasks);
+    let last_third = curve(&outcome, 3).pop().flatten();
+    let curve = curve(&outcome, CURVE.len());
     let run = Run::new(case, outcome);
     for name in names() {
         if let Some(value) = run.measures.get(name.name) {
@@ -79,6 +85,7 @@ pub(super) fn measure(setting: &Setting, case: &Case, outcome: Outcome) -> Measu
     let by_service = |value: f64| value / setting.service;
     derive(RESPONSE, run.measures.get("response_mean").map(by_service));
     derive(AGE, run.measures.get("view_age_mean").map(by_service));
+    derive(LAST_THIRD, last_third);
     derive(GROWTH, growth(case, &run));
     derive(
         SLOW,
@@ -98,10 +105,10 @@ pub(super) fn measure(setting: &Setting, case: &Case, outcome: Outcome) -> Measu
     }
 }
 
-/// Mean performance by tenths of the tasks.
+/// Mean performance of each of so many equal parts of the tasks.
 #[allow(clippy::cast_precision_loss)]
-fn curve(outcome: &Outcome) -> Vec<Option<f64>> {
-    let tenth = outcome.tasks.len().div_ceil(CURVE.len()).max(1);
+fn curve(outcome: &Outcome, parts: usize) -> Vec<Option<f64>> {
+    let part = outcome.tasks.len().div_ceil(parts).max(1);
     let mean = |tasks: &[TaskFate]| {
         // Of a task that was started twice it is not known which copy ended when.
         let once = |task: &&TaskFate| task.starts == 1;
@@ -112,7 +119,7 @@ fn curve(outcome: &Outcome) -> Vec<Option<f64>> {
         let all: Vec<f64> = tasks.iter().filter(once).filter_map(performance).collect();
         (!all.is_empty()).then(|| all.iter().sum::<f64>() / all.len() as f64)
     };
-    outcome.tasks.chunks(tenth).map(mean).collect()
+    outcome.tasks.chunks(part).map(mean).collect()
 }
 
 fn growth(case: &Case, run: &Run) -> Option<f64> {

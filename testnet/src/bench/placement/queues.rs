@@ -312,6 +312,8 @@ pub(super) fn scale(quick: bool) -> Result<Row, String> {
         let name = format!("{nodes} machines");
         let setting = Setting::new(name.as_str(), text, Path::new(""), &[STARLING])?;
         settings.push(setting.service(2.0).at_most(*seeds));
+        let asked = cell(name.as_str(), STARLING, "live_per_task");
+        aims.push(Aim::alone(asked, Bound::AtMost(3.0)));
         if *nodes == 100 {
             continue;
         }
