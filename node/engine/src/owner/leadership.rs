@@ -76,17 +76,26 @@ impl Owner {
         }
     }
 
-    /// A job that others own now is forgotten once they have all that is known here.
+    /// A job that others own now is forgotten once they have all that is known here. If its acting owner is gone, the next
+    /// one must have it: new owners may never have got the record, and this one be the last.
     pub(super) fn forget_foreign(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
-        let Some(job) = self.jobs.get(&id) else {
+        let is_foreign = |job: &&Job| !job.owners.contains(&ctx.me) && job.actor != ctx.me;
+        let Some(job) = self.jobs.get(&id).filter(is_foreign) else {
             return;
         };
+        if !job.state.is_over() && !ctx.is_alive(&job.actor) {
+            match job.role.successor().filter(|next| ctx.is_alive(next)) {
+                Some(next) if self.replicator.has_all(&next, id) => {}
+                Some(_) => return,
+                None => return self.watch_actor(id, ctx),
+            }
+        }
         let told = self.replicator.has_all(&job.actor, id)
             && job
                 .former
                 .iter()
                 .all(|node| !ctx.is_alive(node) || self.replicator.has_all(node, id));
-        if !job.owners.contains(&ctx.me) && job.actor != ctx.me && told {
+        if told {
             let head = job_copy(job, ctx.me, true, Vec::new(), false);
             self.moved.insert(id, head);
             if self.moved.len() > MAX_MOVED {

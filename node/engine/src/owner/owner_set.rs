@@ -235,8 +235,9 @@ impl Owner {
             if job.state.is_over() {
                 continue;
             }
-            if job.actor == node {
-                // Its disk may have lost the record that this one has.
+            let hands_over = !job.owners.contains(&ctx.me) && !ctx.is_alive(&job.actor);
+            if job.actor == node || (hands_over && job.owners.contains(&node)) {
+                // Its disk may lack the record that this one has.
                 self.replicator.state(node, id, None);
             }
             if job.actor != ctx.me {

@@ -170,4 +170,6 @@ fn what_was_once_wrong_stays_right() {
     run(330_176, Weather::Lethal);
     // An owner that had been cut off while it took a job replaced that job's owners, though another acted by then.
     run(331_053, Weather::Lethal);
+    // A replaced owner dropped the last record: the acting one had burned down before the new owners heard of the job.
+    run(902_499, Weather::Lethal);
 }
