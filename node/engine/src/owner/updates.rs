@@ -236,7 +236,7 @@ impl Owner {
             return self.end_earlier(id, before, ctx);
         }
         if !is_known {
-            return self.seek_record(id, ctx);
+            return self.seek_record(id, before, ctx);
         }
         if job.update.given_up {
             return self.take_back(id, ctx);
@@ -257,8 +257,9 @@ impl Owner {
         }
     }
 
-    /// The earlier job's record may be on its way here. If it does not come, the next owner may have it.
-    fn seek_record(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
+    /// The earlier job's record may be on its way here. If it does not come, the update goes to those to whom this
+    /// node gave the record up, as after a partition in which both sides replaced owners; else the next owner may have it.
+    fn seek_record(&mut self, id: JobId, before: JobId, ctx: &mut Ctx<'_>) {
         let (since, _) = *self.updates.progress.entry(id).or_insert((ctx.now, 0));
         let Some(job) = self.jobs.get(&id) else {
             return;
@@ -267,7 +268,11 @@ impl Owner {
             return;
         }
         let after_me = job.owners.iter().skip_while(|owner| **owner != ctx.me);
-        let mut next = after_me.skip(1).chain(&job.owners).copied();
+        let moved = self.moved.get(&before);
+        let actor = moved.and_then(|moved| moved.actor.as_ref());
+        let heads = moved.and_then(|moved| moved.head.as_ref()).into_iter();
+        let holders = actor.into_iter().chain(heads.flat_map(|head| &head.owners));
+        let mut next = holders.chain(after_me.skip(1)).chain(&job.owners).copied();
         if let Some(next) = next.find(|owner| *owner != ctx.me && ctx.is_alive(owner)) {
             self.updates.progress.remove(&id);
             self.pass_on(id, next, ctx);

@@ -173,3 +173,11 @@ fn what_was_once_wrong_stays_right() {
     // A replaced owner dropped the last record: the acting one had burned down before the new owners heard of the job.
     run(902_499, Weather::Lethal);
 }
+
+/// An update began on one side of a cut, and the other side's owners won the earlier job: both versions ran for good.
+#[test]
+fn an_update_follows_the_earlier_job_to_other_owners() {
+    for seed in [922_242, 922_276, 922_850] {
+        run(seed, Weather::Updated);
+    }
+}
