@@ -209,12 +209,17 @@ impl Host {
         let mut lost = Vec::new();
         for (task, epoch) in tasks.into_iter().take(MAX_TASKS) {
             let owned = self.is_owner(from, task);
+            let sibling = self.held.of_job(task.job).next();
+            let is_outranked =
+                sibling.is_some_and(|(other, _)| self.is_outranked(from, *other, ctx));
             match self.current(task, epoch) {
                 Some(held) if owned => {
                     held.asked = ctx.now;
                     self.unsent.insert((from, task));
                 }
                 Some(_) => {}
+                // The owner that is back may have stopped it as a duplicate, and its stand-in would start it again.
+                None if is_outranked => {}
                 None => {
                     self.add_tombstone(from, task, epoch);
                     let phase = Phase::Ended {

@@ -172,6 +172,8 @@ fn what_was_once_wrong_stays_right() {
     run(331_053, Weather::Lethal);
     // A replaced owner dropped the last record: the acting one had burned down before the new owners heard of the job.
     run(902_499, Weather::Lethal);
+    // A stand-in was told that a duplicate was lost, and its new copy displaced the one that had been kept.
+    run(938_736, Weather::Split);
 }
 
 /// An update began on one side of a cut, and the other side's owners won the earlier job: both versions ran for good.
