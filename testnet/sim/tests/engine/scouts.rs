@@ -29,6 +29,12 @@ fn record(world: &mut World) -> Sent {
     sent
 }
 
+/// Nodes with the highest ids. A scout asks less, and knows more.
+fn no_scouts(world: &World, count: usize) -> Vec<NodeId> {
+    let nodes: BTreeSet<NodeId> = world.nodes().into_iter().collect();
+    nodes.into_iter().rev().take(count).collect()
+}
+
 /// Whom a node told what runs there.
 fn told(sent: &Sent, by: NodeId) -> BTreeSet<NodeId> {
     let sent = sent.borrow();
@@ -44,7 +50,7 @@ fn an_owner_asks_two_scouts_at_most_and_claims_the_place() {
     world.run_for(60 * SECOND);
     assert!(world.is_formed(), "{}", world.views());
     let sent = record(&mut world);
-    let owners: Vec<NodeId> = world.nodes().into_iter().take(20).collect();
+    let owners = no_scouts(&world, 20);
     for owner in &owners {
         placed(&mut world, *owner);
     }
@@ -128,7 +134,7 @@ fn an_owner_claims_places_that_its_view_lacked() {
     world.run_for(20 * SECOND);
     let sent = record(&mut world);
     let mut unknown = 0;
-    for owner in world.nodes().into_iter().take(30) {
+    for owner in no_scouts(&world, 30) {
         let known: BTreeSet<NodeId> = world.engine(owner).unwrap().gossip().live().collect();
         assert!((65..300).contains(&known.len()), "{}", known.len());
         unknown += usize::from(!known.contains(&placed(&mut world, owner)));
