@@ -312,11 +312,16 @@ fn storm(seed: u64, days: u64) {
     let mut cut = Vec::new();
     while quarter(&world) < days * 96 {
         let first = quarter(&world) + 1;
-        if blow(&mut world, &mut rng, &nodes) {
+        let was_cut = blow(&mut world, &mut rng, &nodes);
+        if was_cut {
             cut.extend(first..=quarter(&world));
         }
         let next = (quarter(&world) + 1) * 900_000_000;
         world.run_for(Duration::from_micros(next - world.now().as_micros()));
+        // A cut lasts until the sides have dialled each other again, up to half a minute after it was mended.
+        if was_cut && !world.is_formed() {
+            cut.push(quarter(&world));
+        }
     }
     world.run_for(HOUR);
     let planned = quarters(&world);
