@@ -320,8 +320,7 @@ pub(super) fn scale(quick: bool) -> Result<Row, String> {
         let of = |name: &str, measure| cell(name, STARLING, measure);
         let small = "100 machines";
         let response = of(&name, RESPONSE);
-        // Among more machines a free one is found more often, which is no fault.
-        let as_small = Bound::AtMost(1.03);
+        let as_small = Bound::Within(0.97, 1.03);
         aims.push(Aim::over(response, of(small, RESPONSE), as_small));
         // Bytes are of the whole run with its beginning, so runs are compared that are as long.
         let twin = format!("100, as long as {nodes}");
