@@ -3,7 +3,7 @@
 //! order, a killed process refuses dials, a cut-off machine lets them hang, and a peer that closed
 //! its end while it could not be heard is found out at the next send.
 
-#![allow(dead_code, unreachable_pub, missing_docs, clippy::unwrap_used)]
+#![allow(unreachable_pub)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -62,6 +62,7 @@ enum Event {
 
 /// One membership change at one node.
 #[derive(Clone, Debug)]
+#[expect(dead_code, reason = "a test that fails prints all fields")]
 pub struct Change {
     pub at: Time,
     pub by: usize,

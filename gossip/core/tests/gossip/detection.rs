@@ -1,15 +1,11 @@
 //! The numbers of failure detection, each over many seeds and cluster sizes.
 
-#![allow(clippy::unwrap_used)]
-
-mod world;
-
 use std::time::Duration;
 
+use crate::world::{World, for_seeds};
 use rand::RngExt;
 use starling_gossip::{GossipConfig, MemberState};
 use starling_wire::Time;
-use world::{World, for_seeds};
 
 const SEEDS: u64 = 200;
 
@@ -116,8 +112,9 @@ fn a_process_stopped_for_1_s_is_not_declared_dead_and_declares_nobody_dead() {
                 assert_eq!(world.state(by, of), Some(MemberState::Alive), "seed {seed}");
             }
         }
-        let by_victim =
-            |change: &&world::Change| change.by == victim && change.to == MemberState::Suspect;
+        let by_victim = |change: &&crate::world::Change| {
+            change.by == victim && change.to == MemberState::Suspect
+        };
         world.changes.iter().filter(by_victim).count() as u64
     })
     .into_iter()
@@ -233,7 +230,7 @@ fn nodes_that_nobody_can_dial_know_by_others_whether_they_live() {
         let mut world = World::new(seed, 48, GossipConfig::default());
         world.hidden = (30..48).collect();
         world.run(Duration::from_secs(60));
-        let dead = |change: &&world::Change| change.to == MemberState::Dead;
+        let dead = |change: &&crate::world::Change| change.to == MemberState::Dead;
         let deaths = world.changes.iter().filter(dead).count();
         let victim = 47;
         let start = world.now;

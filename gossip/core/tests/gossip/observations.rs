@@ -1,17 +1,13 @@
 //! How observations spread: to those who never measured, over partitions and restarts, at what
 //! cost, and what becomes of absurd ones.
 
-#![allow(clippy::unwrap_used)]
-
-mod world;
-
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::world::{Fake, World, for_seeds};
 use starling_gossip::GossipConfig;
 use starling_wire::gossip::{GossipMessage, Mark};
 use starling_wire::{Observation, SignedObservation, Signer};
-use world::{Fake, World, for_seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,11 +1,8 @@
 //! What a peer that is wrong, old or malicious can do: nothing but be counted.
 
-#![allow(clippy::unwrap_used)]
-
-mod world;
-
 use std::time::Duration;
 
+use crate::world::{Fake, World};
 use proptest::prelude::*;
 use rand::SeedableRng;
 use rand_chacha::ChaCha12Rng;
@@ -14,7 +11,6 @@ use starling_gossip::{Gossip, GossipConfig, MemberState, Output};
 use starling_wire::gossip::{Claim, GossipMessage, Head, Rumour};
 use starling_wire::record::Aged;
 use starling_wire::{Load, NodeId, NodeStatic, Record, SignedRecord, StaticHash, Time};
-use world::{Fake, World};
 
 const ME: NodeId = NodeId([1; 32]);
 const PEER: NodeId = NodeId([2; 32]);
@@ -88,7 +84,7 @@ fn forged_and_absurd_records_are_counted_and_go_no_further() {
             g: starling_wire::Signature,
         }
         let b = ByteBuf::from(vec![0xff; 40]);
-        let g = world::digest(&stranger, &b);
+        let g = crate::world::digest(&stranger, &b);
         starling_wire::decode(&starling_wire::encode(&Raw { b, g }), 1_000).unwrap()
     };
     let bad = [forged, absurd, garbage].map(|record| Aged {

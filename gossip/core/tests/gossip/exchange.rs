@@ -1,16 +1,12 @@
 //! How records spread: joining, healing, ages and bytes.
 
-#![allow(clippy::unwrap_used)]
-
-mod world;
-
 use std::time::Duration;
 
+use crate::world::{World, for_seeds};
 use rand::RngExt;
 use starling_gossip::{GossipConfig, MemberState};
 use starling_placement::Resources;
 use starling_wire::Load;
-use world::{World, for_seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
 
