@@ -180,9 +180,14 @@ impl Serialize for JobSpec {
 
 impl<'de> Deserialize<'de> for JobSpec {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let (Known(spec), original) = newer::read_whole(deserializer)?;
-        Ok(Self { original, ..spec })
+        read_spec(Deserialize::deserialize(deserializer)?).map_err(serde::de::Error::custom)
     }
+}
+
+/// Not generic, so that the parsers of a description's many types are compiled once, and not in each package that reads one.
+fn read_spec(written: serde_cbor::Value) -> serde_cbor::Result<JobSpec> {
+    let (Known(spec), original) = newer::read_whole(written)?;
+    Ok(JobSpec { original, ..spec })
 }
 
 /// What is known here of a description.

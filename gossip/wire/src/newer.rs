@@ -10,9 +10,10 @@ use serde::de::{
     DeserializeOwned, DeserializeSeed, EnumAccess, Error, IgnoredAny, IntoDeserializer, MapAccess,
     VariantAccess, Visitor,
 };
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserializer, Serialize, Serializer};
 use serde_cbor::Value;
-use serde_cbor::value::{from_value, to_value};
+
+use crate::codec::encode;
 
 /// An enum that may have more variants in later versions.
 pub(crate) trait Extensible<'de>: Sized {
@@ -245,14 +246,12 @@ pub(crate) use known_by_derive;
 pub struct Original(Arc<Value>);
 
 /// Reads a value, and keeps it as it was written if it says more than is known here.
-pub(crate) fn read_whole<'de, T, D>(deserializer: D) -> Result<(T, Option<Original>), D::Error>
+pub(crate) fn read_whole<T>(written: Value) -> serde_cbor::Result<(T, Option<Original>)>
 where
     T: Serialize + DeserializeOwned,
-    D: Deserializer<'de>,
 {
-    let written = Value::deserialize(deserializer)?;
-    let value: T = from_value(written.clone()).map_err(D::Error::custom)?;
-    let known = to_value(&value).map_err(D::Error::custom)?;
+    let value: T = serde_cbor::from_slice(&encode(&written))?;
+    let known: Value = serde_cbor::from_slice(&encode(&value))?;
     let original = (known != written).then(|| Original(Arc::new(written)));
     Ok((value, original))
 }
@@ -270,7 +269,7 @@ mod tests {
 
     use super::*;
     use crate::jobs::Phase;
-    use crate::{JobSpec, Outcome, Restart, decode, encode};
+    use crate::{JobSpec, Outcome, Restart, decode};
 
     fn text(text: &str) -> Value {
         Value::Text(text.into())
