@@ -310,8 +310,12 @@ pub(super) fn scale(quick: bool) -> Result<Row, String> {
     for (nodes, length, seeds) in sizes {
         let text = single(*nodes, 0.9, 2.0, [30.0, *length, 2.0]);
         let name = format!("{nodes} machines");
-        let setting = Setting::new(name.as_str(), text, Path::new(""), &[STARLING])?;
+        let setting = Setting::new(name.as_str(), text, Path::new(""), &[STARLING, "central"])?;
         settings.push(setting.service(2.0).at_most(*seeds));
+        // Even one central queue answers sooner with more machines (Erlang C), and each size draws other tasks.
+        let [ours, central] =
+            [STARLING, "central"].map(|policy| cell(name.as_str(), policy, RESPONSE));
+        aims.push(Aim::over(ours, central, Bound::AtMost(1.03)));
         let asked = cell(name.as_str(), STARLING, "live_per_task");
         aims.push(Aim::alone(asked, Bound::AtMost(3.0)));
         if *nodes == 100 {
