@@ -66,7 +66,8 @@ pub use volume::{
     VolumeUser, VolumeView,
 };
 pub use why::{
-    CandidateView, HistoryLine, OriginView, PredictedView, ScorePart, VerdictView, WhyView,
+    CandidateView, HistoryLine, OfferView, OriginView, PredictedView, ScorePart, VerdictView,
+    WhyView,
 };
 
 /// The file in a data directory that holds the bearer token of the TCP API, mode 0600.

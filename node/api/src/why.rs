@@ -26,6 +26,9 @@ pub struct WhyView {
     /// How what it was promised fares; absent unless it was promised something and runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promise: Option<PromiseView>,
+    /// The scouts that were asked for places, one for each group; absent where hosts were asked themselves.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub offers: Vec<OfferView>,
     /// The nodes that were looked at, best first.
     pub candidates: Vec<CandidateView>,
     /// How long it ran, in milliseconds, by its host's clock; absent until it has ended.
@@ -38,6 +41,19 @@ pub struct WhyView {
     /// Earlier placements, oldest first, as far as they are remembered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<HistoryLine>,
+}
+
+/// What a scout offered of its group.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct OfferView {
+    /// The scout.
+    pub scout: NodeRef,
+    /// How many places it offered; absent if it did not answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub places: Option<usize>,
+    /// The best few of them; absent if the job's owner was the scout.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub best: Vec<NodeRef>,
 }
 
 /// One node that was looked at.

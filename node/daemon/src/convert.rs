@@ -6,3 +6,4 @@ pub mod request;
 mod updates;
 pub(crate) mod views;
 pub(crate) mod volumes;
+pub(crate) mod why;

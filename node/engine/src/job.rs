@@ -2,6 +2,7 @@
 
 mod completion;
 mod role;
+mod search_log;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,7 @@ use crate::invariant::{invariant, violated};
 pub(crate) use completion::Completion;
 use role::Leadership;
 pub(crate) use role::{Role, Takeover};
+pub use search_log::{Offer, SearchLog};
 pub(crate) use task::can_work;
 pub use task::{MAX_PAST, Past, Task, TaskState};
 
@@ -123,6 +125,8 @@ pub struct Job {
     pub counts: Counts,
     /// The last round of placement that left tasks without a place, and what they wait for.
     pub waits: Option<(Arc<Decision<NodeId>>, String)>,
+    /// How places were looked for, while tasks lack one.
+    pub search: Option<Arc<SearchLog>>,
     /// When this node learned that it is over, by its own clock: clocks differ.
     pub(crate) over_since: Option<Time>,
     /// Whether its record is on disk.
@@ -188,6 +192,7 @@ impl Job {
                 ..Counts::default()
             },
             waits: None,
+            search: None,
             asks_hosts: false,
             durable: false,
             former: Vec::new(),
@@ -392,6 +397,7 @@ impl Job {
         self.finished = Some(finished);
         self.over_since = Some(now);
         self.waits = None;
+        self.search = None;
     }
 
     /// The job is not over after all: nobody has announced its end.

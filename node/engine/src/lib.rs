@@ -40,7 +40,7 @@ pub use host::{CpuUse, HeldView, HostedJob};
 pub use input::{
     Command, CpuTime, HeldTask, HostSample, Input, RequestId, Target, TaskEvent, VolumeEvent,
 };
-pub use job::{Counts, Job, JobState, MAX_PAST, Past, Task, TaskState};
+pub use job::{Counts, Job, JobState, MAX_PAST, Offer, Past, SearchLog, Task, TaskState};
 pub use owner::{Duplicate, MAX_CUTS, MAX_NAMED, PartitionRecord, Predictions};
 pub use saved::{Origin, Saved, SavedError, Stock};
 

@@ -4,7 +4,9 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 
 use clap::Args;
-use starling_api::{CandidateView, PredictedView, PromiseView, ScorePart, VerdictView, WhyView};
+use starling_api::{
+    CandidateView, OfferView, PredictedView, PromiseView, ScorePart, VerdictView, WhyView,
+};
 
 use super::connect::Connect;
 use super::error::CliError;
@@ -15,7 +17,7 @@ use super::units;
 
 /// Show why a task is where it is, or what it waits for
 ///
-/// Lists the nodes that were looked at: each one's score by the record that was known and, if it was
+/// Lists what scouts offered, and the nodes that were looked at: each one's score by the record that was known and, if it was
 /// asked, by its own answer; what was expected of the task there and what that was derived from; who
 /// refused and why; which was chosen. Once the task has ended, also how long it ran.
 #[derive(Args, Debug)]
@@ -83,6 +85,7 @@ pub(super) fn why_page(why: &WhyView, now_ms: u64, style: Style) -> String {
         )
     });
     let expected = predicted(why);
+    let offers: Vec<_> = why.offers.iter().map(offer).collect();
     let mut page = Page::new(style);
     page.fact("task", &why.task)
         .fact("in short", &in_short(why).unwrap_or_default())
@@ -94,6 +97,7 @@ pub(super) fn why_page(why: &WhyView, now_ms: u64, style: Style) -> String {
         )
         .fact("chosen", &chosen.unwrap_or_else(|| "nobody yet".to_owned()))
         .fact("decided", &decided.unwrap_or_else(|| "not yet".to_owned()))
+        .fact("scouts", &offers.join("; "))
         .fact("expected", &expected.map(time).unwrap_or_default())
         .fact("ran", &ran(why.ran_ms, why.unit_seconds, expected));
     if !why.candidates.is_empty() {
@@ -112,6 +116,22 @@ pub(super) fn why_page(why: &WhyView, now_ms: u64, style: Style) -> String {
         page.block(&text);
     }
     page.finish()
+}
+
+fn offer(offer: &OfferView) -> String {
+    let scout = offer.scout.label();
+    let best: Vec<_> = offer.best.iter().map(|node| node.label()).collect();
+    match offer.places {
+        None => format!("{scout} did not answer"),
+        Some(0) => format!("{scout} had no place"),
+        Some(places) if best.is_empty() => format!("{scout} looked at its own group of {places}"),
+        Some(places) if places > best.len() => format!(
+            "{scout} offered {} and {} more",
+            best.join(", "),
+            places - best.len()
+        ),
+        Some(_) => format!("{scout} offered {}", best.join(", ")),
+    }
 }
 
 /// One node is this much better for a task than another if that is to be named as the reason.

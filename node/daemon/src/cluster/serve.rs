@@ -17,6 +17,7 @@ use super::peer::PeerRequest;
 use super::volumes::VolumeRequest;
 use crate::content::Contents;
 use crate::convert::views;
+use crate::convert::why::why;
 use crate::http::{ItemStream, JobRef};
 
 /// The largest question.
@@ -232,8 +233,7 @@ impl NodeService {
         task: TaskId,
     ) -> Result<Option<starling_api::WhyView>, ApiError> {
         let dates = self.clock.dates();
-        self.read(move |engine| views::why(engine, task, dates))
-            .await
+        self.read(move |engine| why(engine, task, dates)).await
     }
 
     /// What this node saw of partitions.

@@ -3,19 +3,17 @@
 use std::collections::BTreeMap;
 
 use starling_api::{
-    Amount, CandidateView, ContainersView, Event, EventKind, HealthState, HistoryLine, JobDetail,
-    JobState, JobSummary, NodeRef, NodeState, NodeView, OriginView, PredictedView, PressureView,
-    ProgressView, PromiseView, ResidentView, ResidentsView, ScheduleView, ScorePart, TaskState,
-    TaskView, VerdictView, VmsView, WhyView,
+    Amount, ContainersView, Event, EventKind, HealthState, JobDetail, JobState, JobSummary,
+    NodeRef, NodeState, NodeView, PressureView, ProgressView, PromiseView, ResidentView,
+    ResidentsView, ScheduleView, TaskState, TaskView, VmsView,
 };
 use starling_engine as engine;
 use starling_engine::schedule::Times;
 use starling_engine::{Engine, Job, Task};
 use starling_gossip::{Member, MemberState};
-use starling_placement::learn::EIGHTY;
-use starling_placement::{Candidate, FitScore, Origin, Resources, Verdict};
+use starling_placement::Resources;
 use starling_wire::jobs::Progress;
-use starling_wire::{Health, JobId, JobSpec, NodeId, TaskId};
+use starling_wire::{Health, JobId, JobSpec, NodeId};
 
 use super::updates;
 use crate::http::request_from_spec;
@@ -236,7 +234,7 @@ fn task_view(engine: &Engine, job: &Job, index: u32, task: &Task, dates: Dates) 
 }
 
 /// How what a running task was promised fares.
-fn promise(engine: &Engine, job: &Job, task: &Task) -> Option<PromiseView> {
+pub(super) fn promise(engine: &Engine, job: &Job, task: &Task) -> Option<PromiseView> {
     let most = job.spec.max_slowdown;
     let is_due = most > 0 && task.state == engine::TaskState::Running;
     is_due.then(|| {
@@ -280,7 +278,7 @@ pub(crate) const fn state(state: engine::TaskState) -> TaskState {
     }
 }
 
-fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> Option<String> {
+pub(super) fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> Option<String> {
     let placed = matches!(
         task.state,
         engine::TaskState::Starting | engine::TaskState::Running
@@ -329,125 +327,6 @@ fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> Option<Stri
         }
         None => format!("{place}, after {}", last.why),
     })
-}
-
-/// Why a task is where it is.
-pub(crate) fn why(engine: &Engine, id: TaskId, dates: Dates) -> Option<WhyView> {
-    let job = engine.job(id.job)?;
-    let task = job.task(id.index)?;
-    let pending = task.state == engine::TaskState::Pending;
-    let waiting = job
-        .waits
-        .as_ref()
-        .filter(|_| pending)
-        .map(|(decision, _)| decision);
-    let decision = waiting.or(task.decision.as_ref());
-    let candidates = decision.map_or_else(Vec::new, |decision| {
-        decision
-            .candidates
-            .iter()
-            .map(|c| candidate(engine, c, task, pending))
-            .collect()
-    });
-    Some(WhyView {
-        task: id.to_string(),
-        state: state(task.state),
-        decided_at_ms: decision.map(|decision| dates.of_millis(decision.at_us / 1_000)),
-        batch: decision.map_or(0, |decision| decision.batch),
-        waits_for: waits_for(engine, job, id.index, task),
-        promise: promise(engine, job, task),
-        candidates,
-        ran_ms: task.ran.map(millis),
-        unit_seconds: task
-            .ran
-            .zip(task.progress)
-            .and_then(|(ran, told)| told.seconds_per_unit(ran)),
-        history: task
-            .past
-            .iter()
-            .map(|past| history(engine, past, dates))
-            .collect(),
-    })
-}
-
-fn history(engine: &Engine, past: &engine::Past, dates: Dates) -> HistoryLine {
-    let node = node_ref(engine, &past.node);
-    HistoryLine {
-        at_ms: dates.millis(past.at),
-        text: format!("on {}: {}", node.label(), past.why),
-    }
-}
-
-fn candidate(
-    engine: &Engine,
-    candidate: &Candidate<NodeId>,
-    task: &Task,
-    pending: bool,
-) -> CandidateView {
-    let elsewhere = pending || task.node != Some(candidate.node);
-    let (verdict, reason) = match &candidate.verdict {
-        Verdict::Chosen if elsewhere => {
-            let was_there = task.past.iter().any(|past| past.node == candidate.node);
-            let reason = if was_there {
-                "it ran there before"
-            } else {
-                "it took other tasks of the batch"
-            };
-            (VerdictView::Outranked, Some(reason.to_owned()))
-        }
-        Verdict::Chosen => (VerdictView::Chosen, None),
-        Verdict::Outranked => (VerdictView::Outranked, None),
-        Verdict::NotAsked => (VerdictView::NotAsked, None),
-        Verdict::Refused(reason) => (VerdictView::Refused, Some(reason.clone())),
-        Verdict::Silent => (VerdictView::Silent, None),
-        Verdict::RuledOut(reason) => (VerdictView::RuledOut, Some(reason.clone())),
-    };
-    let ranked = Some(&candidate.cached).filter(|score| !score.parts.is_empty());
-    CandidateView {
-        node: node_ref(engine, &candidate.node),
-        cached_score: ranked.map(FitScore::total),
-        cached_parts: parts(ranked),
-        record_age_ms: candidate.age_ms,
-        live_score: candidate.live.as_ref().map(FitScore::total),
-        live_parts: parts(candidate.live.as_ref()),
-        predicted: predicted(candidate.live.as_ref().or(ranked)),
-        room: candidate.room,
-        verdict,
-        reason,
-    }
-}
-
-fn predicted(score: Option<&FitScore>) -> Option<PredictedView> {
-    let predicted = score?.predicted?;
-    Some(PredictedView {
-        speed: predicted.speed,
-        speed_from: origin(predicted.speed_from),
-        slowdown: predicted.slowdown,
-        slowdown_from: predicted.slowdown_from.map(origin),
-        harm: predicted.harm,
-        seconds: predicted.seconds,
-        within: (EIGHTY * predicted.deviation).exp(),
-    })
-}
-
-const fn origin(origin: Origin) -> OriginView {
-    match origin {
-        Origin::Own => OriginView::Measured,
-        Origin::Class | Origin::Column | Origin::Both => OriginView::Neighbours,
-        Origin::Population => OriginView::Population,
-        Origin::Prior => OriginView::Prior,
-    }
-}
-
-fn parts(score: Option<&FitScore>) -> Vec<ScorePart> {
-    let parts = score.map_or(&[][..], |score| &score.parts);
-    parts
-        .iter()
-        .map(|part| ScorePart {
-            name: part.name.clone().into_owned(),
-            value: part.value,
-        })
-        .collect()
 }
 
 /// An event, as a sentence with names. Its number is given by the log that takes it.
@@ -572,6 +451,6 @@ fn taken(engine: &Engine, event: &engine::Event, name: &str) -> String {
     }
 }
 
-fn millis(duration: std::time::Duration) -> u64 {
+pub(super) fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -229,6 +229,7 @@ pub(crate) fn why() -> WhyView {
         batch: 4,
         waits_for: None,
         promise: None,
+        offers: Vec::new(),
         candidates: vec![
             candidate("attic", VerdictView::Chosen, Some(1.75), None),
             candidate("cellar", VerdictView::Refused, Some(1.7), Some("full")),

@@ -9,6 +9,7 @@ use starling_wire::JobId;
 use super::clock::Dates;
 use super::latency::Latency;
 use crate::convert::views;
+use crate::convert::why::why;
 
 /// Of so many jobs it is remembered which decision was kept last; when there are more, some are kept twice.
 const JOBS: usize = 4_096;
@@ -52,6 +53,6 @@ impl Decisions {
             self.kept.clear();
         }
         self.kept.insert(id.job, decided);
-        (state, views::why(engine, id, dates).map(Box::new))
+        (state, why(engine, id, dates).map(Box::new))
     }
 }

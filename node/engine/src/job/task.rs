@@ -7,6 +7,8 @@ use starling_placement::{Decision, Predicted};
 use starling_wire::jobs::{Progress, Report, Slowed};
 use starling_wire::{Epoch, Health, NodeId, Outcome, Time};
 
+use super::SearchLog;
+
 /// How many earlier placements of a task are remembered, by the acting owner of its job.
 pub const MAX_PAST: usize = 8;
 /// How a task is.
@@ -99,6 +101,8 @@ pub struct Task {
     pub past: Vec<Past>,
     /// Why it is where it is.
     pub decision: Option<Arc<Decision<NodeId>>>,
+    /// The offers and refusals that led to that decision.
+    pub search: Option<Arc<SearchLog>>,
     /// What the checks of the copy that counts say while it runs, if it has any.
     pub health: Option<Health>,
     /// Since when it can do its work, as far as anybody checks that.
@@ -150,6 +154,7 @@ impl Task {
             progress: None,
             past: Vec::new(),
             decision: None,
+            search: None,
             health: None,
             ready_since: None,
             leaves_at: None,
@@ -193,6 +198,7 @@ impl Task {
         node: NodeId,
         epoch: Epoch,
         decision: Option<&Arc<Decision<NodeId>>>,
+        search: Option<Arc<SearchLog>>,
     ) {
         self.epoch = epoch;
         self.node = Some(node);
@@ -208,6 +214,7 @@ impl Task {
         self.token = 0;
         if let Some(decision) = decision {
             self.decision = Some(Arc::clone(decision));
+            self.search = search;
         }
     }
 

@@ -88,19 +88,16 @@ impl Owner {
                 "{}.{index} is placed, and is {state:?}",
                 job.id
             );
-            if let Some(gone) = job
-                .role
-                .takeover()
-                .and_then(|t| t.from)
-                .filter(|_| last == 0)
-            {
+            let gone = job.role.takeover().and_then(|takeover| takeover.from);
+            if let Some(gone) = gone.filter(|_| last == 0) {
                 // Of its place, if it had one, nothing was heard since this node acts.
                 self.partitions.displaced(gone, job.task_id(index));
             }
             let epoch = job.next_epoch(last);
             job.set_state(index, TaskState::Starting);
+            let search = job.search.clone();
             if let Some(task) = job.task_mut(index) {
-                task.place(node, epoch, decision);
+                task.place(node, epoch, decision, search);
             }
             let id = job.task_id(index);
             self.placements.insert(node, id);
@@ -167,6 +164,9 @@ impl Owner {
                 && self.queue.get(&job.key()).is_none()
             {
                 job.waits = None;
+                if !self.claims.iter().any(|claim| claim.job == id) {
+                    job.search = None;
+                }
             }
         } else if let Some(job) = self.jobs.get(&id)
             && refused.iter().any(|(.., why)| *why == Refusal::Full)
@@ -191,6 +191,7 @@ impl Owner {
             }
             tracing::debug!(%task, node = ?from, ?refusal, "a claim was refused");
             self.counters.refused += 1;
+            self.log_search(id, |log| log.on_refusal(from, refusal));
             if matches!(refusal, Refusal::Full | Refusal::Changed) && ctx.config.policy.bounce {
                 rejected.push(index);
             } else {

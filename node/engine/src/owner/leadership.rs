@@ -474,6 +474,7 @@ impl Owner {
         let key = job.key();
         job.role = Role::STANDBY;
         job.waits = None;
+        job.search = None;
         let mut places: Vec<(Option<NodeId>, TaskId)> = Vec::new();
         for index in 0..job.len() {
             let Some(task) = job.task(index) else { break };
@@ -486,6 +487,7 @@ impl Owner {
                 task.node = None;
                 task.retry_node = None;
                 task.decision = None;
+                task.search = None;
             }
         }
         invariant!(

@@ -108,6 +108,7 @@ impl Owner {
         let (spec, asks_hosts) = (Arc::clone(&job.spec), job.asks_hosts);
         self.queue.begin_round(&key, request);
         if asks_hosts || !self.search(request, key, &spec, tasks.min(ROUND_TASKS), ctx) {
+            self.log_search(key.1, |log| log.on_search(&[]));
             self.plan_round(request, key, None, ctx);
         }
     }

@@ -2,6 +2,7 @@
 //! Mitzenmacher (2001), between neighbourhoods instead of nodes.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use rand::RngExt;
 use starling_placement::{Need, could_ever, feasible};
@@ -14,6 +15,7 @@ use super::zones;
 use super::{Owner, Timer};
 use crate::context::Ctx;
 use crate::groups::{Scouts, is_one_group};
+use crate::job::SearchLog;
 use crate::need::{asks_hosts, need_of};
 use crate::scout::{self, MAX_OFFERED};
 
@@ -72,9 +74,11 @@ impl Owner {
         if scouts.is_empty() {
             return false;
         }
+        self.log_search(key.1, |log| log.on_search(&scouts));
         for scout in scouts {
             if scout == ctx.me {
                 search.places = scout::places(ctx);
+                self.log_search(key.1, |log| log.on_offer(scout, search.places.len(), []));
             } else {
                 search.silent.push(scout);
             }
@@ -116,10 +120,19 @@ impl Owner {
             return;
         };
         search.silent.swap_remove(at);
-        let places = places.iter().take(MAX_OFFERED);
-        search.places.extend(places.map(|place| place.node));
-        if search.silent.is_empty() {
+        let places = places.iter().take(MAX_OFFERED).map(|place| place.node);
+        search.places.extend(places.clone());
+        let (job, is_complete) = (search.job(), search.silent.is_empty());
+        self.log_search(job, |log| log.on_offer(from, places.len(), places));
+        if is_complete {
             self.end_search(request, ctx);
+        }
+    }
+
+    pub(super) fn log_search(&mut self, job: JobId, change: impl FnOnce(&mut SearchLog)) {
+        if let Some(job) = self.jobs.get_mut(&job) {
+            // Tasks that were placed keep the log as it was then.
+            change(Arc::make_mut(job.search.get_or_insert_default()));
         }
     }
 

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_engine::{Command, Reply};
 use starling_sim::sim::{Options, World};
 use starling_wire::jobs::{JobMessage, Refusal};
 use starling_wire::{JobId, Load, Message, NodeId};
@@ -143,4 +144,59 @@ fn an_owner_claims_places_that_its_view_lacked() {
     let sent = sent.borrow();
     let is_probe = |(.., message): &(_, _, _)| matches!(message, JobMessage::Probe { .. });
     assert!(!sent.iter().any(is_probe));
+}
+
+#[test]
+fn a_task_remembers_the_offer_and_the_refusal_that_led_to_its_place() {
+    let mut options = Options::new(8);
+    options.config.classes = Some(Arc::new(Shy));
+    let mut world = World::new(5, options);
+    assert!(world.run_until(20 * SECOND, World::is_formed));
+    let sent = record(&mut world);
+    // Owners that look at the same moment turn to the same places.
+    let owners = no_scouts(&world, 5).into_iter().cycle().take(8);
+    let requests: Vec<_> = owners
+        .map(|owner| {
+            (
+                owner,
+                world.command(owner, Command::Submit(Box::new(spec()))),
+            )
+        })
+        .collect();
+    world.run_for(SECOND);
+    let sent = sent.borrow();
+    let mut refusals = 0;
+    for (owner, request) in requests {
+        let Ok(Reply::Submitted { job: id, .. }) = world.replies[&request] else {
+            panic!("not acknowledged")
+        };
+        let log = world.job(owner, id).unwrap().tasks[0]
+            .search
+            .clone()
+            .unwrap();
+        let [offer] = log.offers() else {
+            panic!("{log:?}")
+        };
+        assert!(sent.iter().any(|(from, to, message)| {
+            let JobMessage::Places { items, .. } = message else {
+                return false;
+            };
+            (*from, *to) == (offer.scout, owner)
+                && items.iter().map(|place| &place.node).eq(&offer.best)
+        }));
+        let refused = sent.iter().filter_map(|(from, _, message)| match message {
+            JobMessage::Claimed { job, refused, .. } if *job == id && !refused.is_empty() => {
+                Some(*from)
+            }
+            _ => None,
+        });
+        for host in refused {
+            assert!(
+                log.refusals().contains(&(host, Refusal::Changed)),
+                "{log:?}"
+            );
+            refusals += 1;
+        }
+    }
+    assert!(refusals > 0);
 }

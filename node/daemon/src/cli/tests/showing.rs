@@ -265,3 +265,21 @@ fn classes_are_shown_by_column() {
         "{table}"
     );
 }
+
+#[test]
+fn why_names_scouts_and_their_offers() {
+    let mut why = samples::why();
+    let node = |at: usize| why.candidates[at].node.clone();
+    let offer = |scout, places, best| starling_api::OfferView {
+        scout,
+        places,
+        best,
+    };
+    why.offers = vec![
+        offer(node(2), Some(5), vec![node(0), node(1)]),
+        offer(node(1), None, vec![]),
+    ];
+    let page = why::why_page(&why, NOW, PLAIN);
+    let line = "scouts      shed offered attic, cellar and 3 more; cellar did not answer\n";
+    assert!(page.contains(line), "{page}");
+}

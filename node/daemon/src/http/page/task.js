@@ -97,8 +97,9 @@ export class Task {
 
   /** Each node that was looked at, with its score as a bar of its parts. */
   placed() {
-    const { candidates, history = [], batch, decided_at_ms: at } = this.why;
-    setText(this.short, at ? `${count(candidates.length, "node")} were looked at, for ${count(batch, "task")}, at ${time(at)}.` : "It has no place yet.");
+    const { candidates, offers = [], history = [], batch, decided_at_ms: at } = this.why;
+    const offered = offers.map(({ scout, places }) => ` The scout ${label(scout)} ${places === undefined ? "did not answer" : `offered ${count(places, "place")}`}.`).join("");
+    setText(this.short, at ? `${count(candidates.length, "node")} were looked at, for ${count(batch, "task")}, at ${time(at)}.${offered}` : "It has no place yet.");
     const partsOf = (candidate) => (candidate.live_parts?.length ? candidate.live_parts : candidate.cached_parts ?? []);
     const sum = (candidate) => partsOf(candidate).reduce((total, part) => total + Math.max(0, part.value), 0);
     const best = Math.max(0.001, ...candidates.map(sum));
