@@ -199,8 +199,9 @@ fn candidates(why: &WhyView, style: Style) -> String {
             VerdictView::Outranked | VerdictView::NotAsked => Tone::Plain,
         };
         let live = parts(&candidate.live_parts);
-        let live = if live.is_empty() {
-            live
+        let cached = parts(&candidate.cached_parts);
+        let live = if live.is_empty() || live == cached {
+            String::new()
         } else {
             format!("answered {live}")
         };
@@ -210,7 +211,7 @@ fn candidates(why: &WhyView, style: Style) -> String {
                 candidate.node.label().to_owned(),
                 candidate.verdict.to_string(),
                 score(candidate.cached_score),
-                parts(&candidate.cached_parts),
+                cached,
                 units::span(candidate.record_age_ms),
                 score(candidate.live_score),
                 candidate
@@ -301,6 +302,8 @@ fn score(score: Option<f64>) -> String {
 fn parts(parts: &[ScorePart]) -> String {
     let parts = parts
         .iter()
+        // What rounds to zero adds nothing to the sum.
+        .filter(|part| part.value.abs() >= 0.005)
         .map(|part| format!("{} {:.2}", part.name, part.value));
     parts.collect::<Vec<_>>().join(" + ")
 }

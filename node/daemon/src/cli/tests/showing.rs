@@ -283,3 +283,18 @@ fn why_names_scouts_and_their_offers() {
     let line = "scouts      shed offered attic, cellar and 3 more; cellar did not answer\n";
     assert!(page.contains(line), "{page}");
 }
+
+#[test]
+fn why_leaves_out_parts_of_zero_and_answers_that_repeat_the_record() {
+    let mut why = samples::why();
+    let chosen = &mut why.candidates[0];
+    chosen.cached_parts[1].value = -0.0;
+    chosen.live_parts = chosen.cached_parts.clone();
+    let page = why::why_page(&why, NOW, PLAIN);
+    assert!(
+        !page.contains("-0.00") && !page.contains("answered"),
+        "{page}"
+    );
+    why.candidates[0].live_parts[0].value = 0.5;
+    assert!(why::why_page(&why, NOW, PLAIN).contains("answered"));
+}
