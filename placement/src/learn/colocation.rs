@@ -136,11 +136,29 @@ impl<'a> Colocation<'a> {
 
     /// The same of one that is here.
     pub fn resident(&self, class: ClassId) -> Sensed {
+        let (profile, threads, caused) = self.apart(class);
+        self.slowdown(&profile, threads, caused)
+    }
+
+    /// The share of its performance that a task which is here keeps, for judging harm.
+    ///
+    /// A task that mostly sleeps loses little of its run time to busy threads, but each of its responses waits in full. Which
+    /// of the two matters is not known, so it counts as awake for the geometric mean of its real share and of all its time.
+    pub(super) fn keeps(&self, class: ClassId) -> f64 {
+        let (mut profile, threads, caused) = self.apart(class);
+        if profile.threads.mean < 1.0 {
+            profile.threads.mean = libm::sqrt(profile.threads.mean);
+        }
+        libm::exp(-self.slowdown(&profile, threads, caused).mean)
+    }
+
+    /// The profile of a task that is here, and the threads and the excess of all others.
+    fn apart(&self, class: ClassId) -> (Profile, f64, Excess) {
         let known = self.tasks.iter().find(|tasks| tasks.class == class);
         let profile = known.map_or_else(|| self.learned.profile(class), |tasks| tasks.profile);
         let own = profile.excess();
         let others = std::array::from_fn(|at| (self.caused[at] - own[at]).max(0.0));
-        self.slowdown(&profile, self.threads - profile.threads.mean, others)
+        (profile, self.threads - profile.threads.mean, others)
     }
 
     fn slowdown(&self, profile: &Profile, threads: f64, caused: Excess) -> Sensed {
@@ -173,7 +191,7 @@ fn shared(own: f64, others: f64, cpus: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::classes::{Known, Mix};
+    use crate::classes::{Classes as _, Known, Mix};
     use crate::learn::Column;
     use crate::resources::Pressure;
 
@@ -213,6 +231,34 @@ mod tests {
         // Where there is room nobody loses anything.
         assert_eq!(times(2.0, BUSY, &[BUSY]), 1.0);
         assert_eq!(times(2.0, BUSY, &[BUSY, BUSY]), 1.5);
+    }
+
+    #[test]
+    fn a_busy_task_joins_its_like_before_services_but_not_before_idle_tasks() {
+        let cost_of_joining_two = |awake: f64| {
+            let mut learned = learned();
+            let known = Known {
+                mean: awake,
+                count: 4.0,
+            };
+            learned.learn(HALF, Column::Threads, Some(known));
+            let cost = |classes: &[ClassId]| {
+                let company = Company {
+                    mix: Mix::of(classes.iter().copied()),
+                    running: classes.len() as u32,
+                    pressure: Pressure::default(),
+                    cpus: 1.0,
+                    busy_cpus: 0.0,
+                };
+                let met = learned.contention(WIDE, "any", &company);
+                met.map_or(f64::NAN, |met| 1.0 - 1.0 / met.slowdown + met.harm)
+            };
+            cost(&[HALF, HALF]) - cost(&[WIDE])
+        };
+        for awake in [0.2, 0.3, 0.5] {
+            assert!(cost_of_joining_two(awake) > 0.1, "{awake}");
+        }
+        assert!(cost_of_joining_two(0.01) < -0.3);
     }
 
     #[test]

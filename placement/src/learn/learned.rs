@@ -344,9 +344,8 @@ impl Classes for Learned {
         let with = there.with(class);
         let mut harm = 0.0;
         for (other, count) in there.classes() {
-            let (before, after) = (there.resident(other).mean, with.resident(other).mean);
             let speed = self.speed(other, platform).map_or(1.0, |s| s.relative);
-            harm += count * speed * (libm::exp(-before) - libm::exp(-after)).max(0.0);
+            harm += count * speed * (there.keeps(other) - with.keeps(other)).max(0.0);
         }
         Some(Contention {
             slowdown: libm::exp(slowdown.mean),
