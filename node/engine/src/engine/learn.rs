@@ -19,6 +19,8 @@ const AGREES: f64 = 0.1;
 /// A run that others slowed down by more than this, as a logarithm, tells nothing more of the time alone once that is
 /// known: half as long again.
 const TOO_SLOW: f64 = 0.4;
+/// Waiting for the CPU is measured, not believed, and counts towards that by this share: up to five times as long.
+const MEASURED_SHARE: f64 = 0.25;
 /// What a task waits for disks is known of the whole machine only. Where others ran too and that excess was above this, a
 /// run tells nothing more of the time alone once that is known.
 const DISKS_SHARED: f64 = 0.1;
@@ -162,7 +164,7 @@ impl Engine {
         let alone = alone.filter(|_| is_known_here || learned.timed(id) >= BASELINE);
         let mut told = Vec::new();
         // The more is to be taken off, the less is certain what is left.
-        let slowed = libm::log(seconds) - log + suffered;
+        let slowed = MEASURED_SHARE * (libm::log(seconds) - log) + suffered;
         let disks_shared = !met.alone && met.excess[IO] > DISKS_SHARED;
         if (slowed < TOO_SLOW && !disks_shared) || !is_known_here {
             told.push((platform, log - suffered));

@@ -52,13 +52,18 @@ impl Scene {
 
     /// Runs these at once.
     fn run(&mut self, classes: &[usize]) {
+        self.run_for(classes, ALONE);
+    }
+
+    /// The same, each with so many milliseconds of work.
+    fn run_for(&mut self, classes: &[usize], work: u32) {
         let mut jobs = Vec::new();
         for class in classes {
             let spec = JobSpec {
                 class: CLASSES[*class].0.into(),
                 count: 1,
                 attempts: 1,
-                command: vec!["sim".into(), ALONE.to_string(), "0".into()],
+                command: vec!["sim".into(), work.to_string(), "0".into()],
                 need: Resources {
                     cpu: 10,
                     ..Resources::default()
@@ -149,4 +154,24 @@ fn pairs_do_not_spoil_the_time_of_three_runs_alone() {
     let alone = learned.estimate(id, "any").unwrap().mean.exp();
     assert!((alone - 5.0).abs() < 0.05, "{alone} s");
     assert!(learned.profile(id).suffered > 0.0);
+}
+
+#[test]
+fn runs_that_shared_the_cpu_correct_first_runs_that_were_slow() {
+    let busy = 0;
+    let mut scene = Scene::new(4);
+    for _ in 0..3 {
+        scene.run_for(&[busy], ALONE * 13 / 10);
+    }
+    for _ in 0..4 {
+        scene.run(&[busy, busy]);
+    }
+    scene.world.run_for(20 * SECOND);
+    let learned = scene.world.engine(scene.node).unwrap().learned();
+    let alone = learned
+        .estimate(ClassId::of("busy"), "any")
+        .unwrap()
+        .mean
+        .exp();
+    assert!((alone / 5.0 - 1.0).abs() < 0.15, "{alone} s");
 }
