@@ -1,4 +1,4 @@
-//! SlowdownLimits: how many times as long as alone a task may take beside others. A newcomer that would
+//! Promises: how many times as long as alone a task may take beside others. A newcomer that would
 //! break its own or another's is not taken. Where one is broken all the same, by what was not known
 //! or by load that Starling did not start, the task that disturbs most moves, if it has no promise itself and
 //! there is another place for it; else the task, if there is one for that.
@@ -91,6 +91,10 @@ impl SlowdownLimits {
             if *count == 0 {
                 self.held.remove(&(class, most));
             }
+        }
+        if self.held.is_empty() {
+            // Nobody is left for whom the last move has to show what it brought.
+            self.calm = Time::ZERO;
         }
     }
 
@@ -330,4 +334,25 @@ fn is_elsewhere(spec: &JobSpec, ctx: &Ctx<'_>) -> bool {
                 && fit.fit(&need, &facts, &member.load).within(&need).is_ok()
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_promise_does_not_wait_for_the_move_of_an_earlier_one() {
+        let task = |job| TaskId {
+            job: JobId(job),
+            index: 0,
+        };
+        let (class, most) = (ClassId(1), 1_200);
+        let mut limits = SlowdownLimits::default();
+        limits.begin(class, most);
+        limits.calm = Time::ZERO + CALM;
+        limits.end(task(1), class, most);
+        limits.begin(class, most);
+        limits.broken.insert(task(2), Time::ZERO);
+        assert_eq!(limits.next_deadline(), Some(Time::ZERO + PATIENCE));
+    }
 }
