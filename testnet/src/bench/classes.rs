@@ -42,24 +42,34 @@ struct Program {
     command: Vec<String>,
 }
 
-/// How long a program takes by the stopwatch, in seconds. It runs in turns with the tasks: the machine's own speed
-/// changes from minute to minute.
+/// What the stopwatch says of a program. The machine's own speed changes from minute to minute, so it runs in turns with
+/// the tasks, and each run beside others is compared with a run alone just before it.
 #[derive(Debug, Default)]
 struct Watch {
+    /// In seconds.
     alone: Vec<f64>,
+    /// How many times as long it took.
     beside_twin: Vec<f64>,
     beside_loops: Vec<f64>,
 }
 
 impl Watch {
-    fn alone(&self) -> f64 {
-        median(&self.alone)
+    fn time_alone(&mut self, program: &Program) -> Result<f64, BenchError> {
+        time(&program.command, 1).inspect(|seconds| self.alone.push(*seconds))
     }
 
-    /// How many times as long as alone it takes beside its twin, and beside the loops.
-    fn slowdowns(&self) -> (f64, f64) {
-        let times = |beside: &[f64]| median(beside) / self.alone();
-        (times(&self.beside_twin), times(&self.beside_loops))
+    fn time_twins(&mut self, program: &Program) -> Result<(), BenchError> {
+        let alone = self.time_alone(program)?;
+        self.beside_twin.push(time(&program.command, 2)? / alone);
+        Ok(())
+    }
+
+    fn time_beside(&mut self, program: &Program, loops: &[String]) -> Result<(), BenchError> {
+        let alone = self.time_alone(program)?;
+        // In one session with the program, as tasks are in their runner's: the kernel shares a core between sessions first.
+        let _loops = Running::start(0, loops)?;
+        self.beside_loops.push(time(&program.command, 1)? / alone);
+        Ok(())
     }
 }
 
@@ -398,8 +408,7 @@ impl Cluster {
     ) -> Result<(), BenchError> {
         for pair in 0..runs / 2 {
             if pair < RUNS[1] / 2 || pair % 10 == 0 {
-                watch.alone.push(time(&program.command, 1)?);
-                watch.beside_twin.push(time(&program.command, 2)?);
+                watch.time_twins(program)?;
             }
             self.run(program, 2).await?;
         }
@@ -409,17 +418,15 @@ impl Cluster {
     /// Ten runs: alone, in pairs, and beside busy loops.
     async fn learn(&self, program: &Program, watch: &mut Watch) -> Result<(), BenchError> {
         for _ in 0..RUNS[0] {
-            watch.alone.push(time(&program.command, 1)?);
+            watch.time_alone(program)?;
             self.run(program, 1).await?;
         }
         self.pairs(program, RUNS[1], watch).await?;
+        watch.time_twins(program)?;
         let loops = ["sh", "-c", LOOPS].map(str::to_owned);
-        // In one session with the program, as tasks are in their runner's: the kernel shares a core between sessions first.
-        let own = Running::start(0, &loops)?;
         for _ in 0..RUNS[2] {
-            watch.beside_loops.push(time(&program.command, 1)?);
+            watch.time_beside(program, &loops)?;
         }
-        drop(own);
         let heavy = self.submit(HEAVY, &loops, 1).await?;
         self.task(&heavy, |task| task.state == TaskState::Running)
             .await?;
@@ -449,9 +456,14 @@ impl Cluster {
             let pair = pairs.find(|pair| pair.class == name && pair.beside == other);
             pair.map_or(f64::NAN, |pair| pair.slowdown)
         };
-        let (twin, loops) = watch.slowdowns();
+        let (twin, loops) = (median(&watch.beside_twin), median(&watch.beside_loops));
+        let seconds = watch.alone.iter().map(|seconds| format!("{seconds:.2}"));
+        eprintln!(
+            "    alone by the stopwatch: {} s",
+            seconds.collect::<Vec<_>>().join(", ")
+        );
         let rows = [
-            ("alone", "s", watch.alone(), alone, OFF.0),
+            ("alone", "s", median(&watch.alone), alone, OFF.0),
             ("beside its twin", "x", twin, beside(name), OFF.1),
             ("beside loops", "x", loops, beside(HEAVY), OFF.1),
         ];
