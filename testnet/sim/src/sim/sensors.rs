@@ -8,7 +8,7 @@ use starling_engine::HostSample;
 use super::machine::Machine;
 use super::queue::What;
 use super::world::World;
-use crate::truth::Truth;
+use crate::truth::{Contention, Truth};
 
 /// How often the sensors are read.
 const SAMPLE: Duration = Duration::from_secs(1);
@@ -46,8 +46,11 @@ impl World {
 /// Reads a machine's sensors: what its daemon is told, unless that has been the same for long.
 pub(super) fn read(machine: &mut Machine, truth: &Truth) -> Option<HostSample> {
     let sample = sample(machine, truth);
+    // The CPU times of tasks are read with the sensors, and go on while those show the same.
+    let is_timed =
+        matches!(truth.contention, Contention::Shared { .. }) && machine.running().next().is_some();
     let known = &mut machine.sampled;
-    if known.0 == sample {
+    if known.0 == sample && !is_timed {
         known.1 = known.1.saturating_add(1);
     } else {
         *known = (sample, 0);
