@@ -262,6 +262,16 @@ mod tests {
     }
 
     #[test]
+    fn pressure_on_memory_is_expected_to_slow_a_task_only_while_it_is_awake() {
+        let learned = learned();
+        let mut there = Colocation::new(&learned, 1.0, []);
+        there.measured([0.0, 2.0, 0.0, 0.0]);
+        let longer = |class| libm::exp(there.newcomer(class).mean) - 1.0;
+        assert!(longer(BUSY) > 0.5);
+        assert!((longer(HALF) / longer(BUSY) - 0.5).abs() < 1e-9);
+    }
+
+    #[test]
     fn load_that_the_cluster_did_not_start_counts() {
         let learned = learned();
         let company = |running, busy_cpus, cpu| Company {

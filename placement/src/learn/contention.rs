@@ -21,6 +21,8 @@ use crate::resources::Excess;
 
 /// Shared resources.
 pub(super) const N: usize = 4;
+/// Caches and memory, among them.
+const MEMORY: usize = 1;
 /// Levels of total pressure, quarters of the greatest.
 pub(super) const LEVELS: usize = 4;
 /// The most classes; the longest unused goes first.
@@ -187,6 +189,16 @@ struct General {
     threads: Option<f64>,
     /// Whether classes were measured.
     is_learned: bool,
+}
+
+impl General {
+    /// What is expected of a class with so many threads: asleep it neither uses caches and memory nor waits for them.
+    fn of_threads(mut self, threads: Option<Known>) -> Self {
+        let awake = threads.map_or(1.0, |known| known.mean.clamp(0.0, 1.0));
+        self.suffers[MEMORY] *= awake;
+        self.exerts[MEMORY] *= awake;
+        self
+    }
 }
 
 impl Default for General {
@@ -359,6 +371,7 @@ impl Disturbance {
 
 /// A class's profile from its cells and what is usual.
 fn profile(row: &Row, general: &General) -> Profile {
+    let general = &general.of_threads(row.threads);
     let suffered = row.suffered.iter().flatten().flatten();
     let mut profile = Profile {
         suffers: suffers(row, general),
