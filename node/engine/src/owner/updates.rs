@@ -3,6 +3,7 @@
 //! how many of its tasks may have a place, and how many of the earlier job's have to give theirs up. These wait without
 //! a place until the update is complete, or get it back if the update is taken back.
 
+mod lineage;
 mod step;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,7 @@ use crate::effect::{CommandError, Event, EventKind, Reply};
 use crate::input::Target;
 use crate::job::{Job, JobState, Task, TaskState};
 use crate::saved;
+use lineage::Lineage;
 use step::{Seen, next};
 
 /// How often it is looked whether an update can make its next step.
@@ -279,32 +281,36 @@ impl Owner {
         }
     }
 
-    /// Whether a third job has taken the place of `before` out of sight of this one's owners. Of two that have, the later
-    /// one stays.
+    /// Whether a third job has taken the place of `before`, or of a version before that, out of sight of this one's owners.
+    /// Of two that are complete the later one stays.
     fn is_passed(&self, before: JobId, id: JobId) -> bool {
         let Some(job) = self.jobs.get(&id) else {
             return false;
         };
         let old = self.jobs.get(&before);
-        let is_last = job.update.complete && self.updates.successor(before) == Some(id);
-        if is_last || old.is_some_and(|old| !old.state.is_over()) {
+        if old.is_some_and(|old| !old.state.is_over()) && !job.update.complete {
             return false;
         }
-        let passes = |other: &Job| {
-            other.update.complete && (!job.update.complete || other.key() > job.key())
-        };
-        let mut others = self.jobs.values();
-        others.any(|other| other.id != id && other.spec.replaces == Some(before) && passes(other))
+        let mut complete = self.jobs.values().filter(|other| other.update.complete);
+        if !job.update.complete {
+            return complete.any(|other| other.spec.replaces == Some(before));
+        }
+        let lineage = Lineage::of(job, &self.jobs);
+        complete.any(|other| lineage.yields_to(&Lineage::of(other, &self.jobs)))
     }
 
-    /// Another owner has said how far an update is. If it is complete, others that take the same place may have to yield.
+    /// Another owner has said how far an update is. If it is complete, versions on other branches may have to yield. Records
+    /// come in any order, so this one may also be what shows that two others are related.
     pub(super) fn heard_of_update(&mut self, id: JobId, ctx: &Ctx<'_>) {
         let Some(job) = self.jobs.get(&id).filter(|job| job.update.complete) else {
             return;
         };
-        let before = job.spec.replaces;
-        let others = self.jobs.values();
-        let rivals = others.filter(|other| before.is_some() && other.spec.replaces == before);
+        let is_rival = |other: &&Job| {
+            let is_current = other.update.complete && other.state == JobState::Active;
+            other.spec.replaces == job.spec.replaces
+                || (is_current && other.spec.name == job.spec.name)
+        };
+        let rivals = self.jobs.values().filter(is_rival);
         let rivals: Vec<JobId> = rivals.map(|rival| rival.id).collect();
         for rival in rivals {
             self.watch_update(rival, ctx.now);

@@ -183,3 +183,11 @@ fn an_update_follows_the_earlier_job_to_other_owners() {
         run(seed, Weather::Updated);
     }
 }
+
+/// Both sides of a cut completed an update, and one went on to a further version: two versions ran for good.
+#[test]
+fn of_versions_that_forked_earlier_one_stays() {
+    for seed in [940_137, 940_743] {
+        run(seed, Weather::Updated);
+    }
+}
