@@ -169,6 +169,8 @@ impl Owner {
         let is_newer = copy.scale > job.scale;
         if is_further {
             self.heard_of_update(copy.job, ctx);
+            // How many of its tasks may have a place depends on that.
+            self.fill_soon(copy.job, ctx);
         }
         if is_newer {
             self.rescale(copy.job, copy.scale, ctx);

@@ -191,3 +191,9 @@ fn of_versions_that_forked_earlier_one_stays() {
         run(seed, Weather::Updated);
     }
 }
+
+/// An update that its acting owner had given up turned out to be complete, and did not get all its tasks back.
+#[test]
+fn an_update_that_was_completed_elsewhere_gets_all_its_tasks() {
+    run(950_286, Weather::Updated);
+}
