@@ -93,7 +93,7 @@ impl SlowdownLimits {
             }
         }
         if self.held.is_empty() {
-            // Nobody is left for whom the last move has to show what it brought.
+            // The pause after a move concerns only tasks that were here then.
             self.calm = Time::ZERO;
         }
     }
