@@ -180,9 +180,16 @@ impl Owner {
     /// The sender of a copy knows the same acting owner: it may know newer owners, and may lack the end.
     fn take_same_term(&mut self, from: NodeId, copy: &JobCopy, ctx: &mut Ctx<'_>) {
         let id = copy.job;
-        let owners = self.jobs.get(&id).map(|job| job.owners.clone());
-        let before = owners.unwrap_or_default();
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
+        let (actor, before) = (job.actor, job.owners.clone());
+        // Nobody replaces itself within its term. The sender has heard of the term, and not yet of its owners.
+        let is_stale = copy.head.as_ref().is_some_and(|head| {
+            from != actor && before.contains(&actor) && !head.owners.contains(&actor)
+        });
         if let Some(head) = &copy.head
+            && !is_stale
             && before != head.owners
             && head.owners.len() <= MAX_OWNERS
         {
@@ -197,7 +204,7 @@ impl Owner {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
-        if job.actor == ctx.me && !job.owners.contains(&from) {
+        if job.actor == ctx.me && (is_stale || !job.owners.contains(&from)) {
             self.replicator.head(from, id);
         }
         if job.state.is_over() && copy.finished.is_none() {

@@ -74,6 +74,8 @@ impl Owner {
         let others = others.into_iter().filter(|node| *node != ctx.me);
         let mut owners = vec![ctx.me];
         owners.extend(others.filter(|node| can_own(&spec, node, ctx)));
+        // A stand-in that takes an update is none of the earlier job's owners.
+        owners.truncate(MAX_OWNERS);
         if owners.len() > 1 {
             self.timers
                 .insert((ctx.now + ctx.config.copy_wait, Timer::Submit(id)));

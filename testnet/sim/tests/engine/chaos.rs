@@ -197,3 +197,9 @@ fn of_versions_that_forked_earlier_one_stays() {
 fn an_update_that_was_completed_elsewhere_gets_all_its_tasks() {
     run(950_286, Weather::Updated);
 }
+
+/// After a cut the acting owner took an earlier term's list of owners, which lacked it. Its next update had four owners.
+#[test]
+fn an_update_after_a_cut_has_three_owners() {
+    run(961_676, Weather::Updated);
+}
