@@ -535,6 +535,9 @@ pub enum JobMessage {
     /// You are not my scout any more.
     #[serde(rename = "lg")]
     LeaveGroup,
+    /// My group is full, and you are not in it: tell and ask other scouts.
+    #[serde(rename = "gf")]
+    GroupFull,
 }
 
 /// A node where tasks could run.

@@ -39,8 +39,9 @@ pub mod volumes;
 /// nothing of it. Version 2 has questions for places (see [`jobs::JobMessage::Find`]), the homes of volumes
 /// ([`VolumeHome`]) and jobs with a [`Schedule`]. Version 3 has jobs that take the place of others ([`Update`]).
 /// Version 4 has jobs that wait for others ([`After`]), nodes that tell what their clocks show, and copies of volumes
-/// ([`VolumeCopy`]). Version 5 has members that choose their scouts ([`jobs::JobMessage::LeaveGroup`]).
-pub const PROTOCOL: u32 = 5;
+/// ([`VolumeCopy`]). Version 5 has members that choose their scouts ([`jobs::JobMessage::LeaveGroup`]), and version 6
+/// scouts that turn members away ([`jobs::JobMessage::GroupFull`]).
+pub const PROTOCOL: u32 = 6;
 
 pub use after::{After, Condition};
 pub use codec::{CodecError, MAX_FRAME, Message, decode, decode_frame, encode, encode_frame};

@@ -11,6 +11,7 @@ use starling_wire::{Message, NodeId, Time, encode_frame};
 
 use crate::config::Config;
 use crate::effect::{Effect, Effects, Event};
+use crate::groups::FullScouts;
 use crate::knowledge::Knowledge;
 use crate::scout::Group;
 use crate::volumes::Volumes;
@@ -23,6 +24,7 @@ pub(crate) struct Ctx<'a> {
     pub(crate) gossip: &'a Gossip,
     pub(crate) knowledge: &'a Knowledge,
     pub(crate) group: &'a Group,
+    pub(crate) full_scouts: &'a FullScouts,
     pub(crate) volumes: &'a Volumes,
     pub(crate) rng: &'a mut ChaCha12Rng,
     pub(crate) fx: &'a mut Effects,

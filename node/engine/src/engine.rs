@@ -19,7 +19,7 @@ use crate::config::Config;
 use crate::context::Ctx;
 use crate::counters::Counters;
 use crate::effect::{CommandError, Effect, Effects, Event, EventKind, Reply, Save};
-use crate::groups::is_one_group;
+use crate::groups::{FullScouts, is_one_group};
 use crate::host::{HeldView, Host, HostedJob};
 use crate::input::{Command, Input, RequestId, TaskEvent};
 use crate::job::{Job, bounded_reason};
@@ -41,6 +41,7 @@ pub struct Engine {
     rng: ChaCha12Rng,
     /// Those for whom this node is a scout.
     group: Group,
+    full_scouts: FullScouts,
     /// Messages from this node to itself, not yet handled.
     local: VecDeque<JobMessage>,
     scratch: Vec<Output>,
@@ -98,6 +99,7 @@ impl Engine {
             volumes: Volumes::default(),
             rng,
             group: Group::default(),
+            full_scouts: FullScouts::default(),
             local: VecDeque::new(),
             scratch: Vec::new(),
             unlinked: Vec::new(),
@@ -434,7 +436,11 @@ impl Engine {
                 };
                 scout::on_find(from, request, &need, tasks, &mut ctx);
             }
-            JobMessage::Occupied(_) => self.group.on_occupied(from, now),
+            JobMessage::Occupied(_) => {
+                scout::turn_away_if_full(from, &mut ctx);
+                self.group.on_occupied(from, now);
+            }
+            JobMessage::GroupFull => self.full_scouts.insert(from, now),
             JobMessage::LeaveGroup => self.group.on_leave(&from),
             JobMessage::Volumes(homes) => self.on_volumes(from, homes, now, fx),
             JobMessage::VolumesSum(sum) if sum == self.volumes.sum() => {}
@@ -627,6 +633,7 @@ impl Engine {
             gossip: &self.gossip,
             knowledge: &self.knowledge,
             group: &self.group,
+            full_scouts: &self.full_scouts,
             volumes: &self.volumes,
             rng: &mut self.rng,
             fx,

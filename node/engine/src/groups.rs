@@ -4,13 +4,19 @@
 //! Up to 64 members the three with the lowest ids are the scouts of all. In a larger cluster each node whose id lies in
 //! the lowest part of the id space is a scout, and a member chooses three by rendezvous hashing (Thaler and Ravishankar
 //! 1998). Ids are random, so the size of a group does not depend on that of the cluster, which nobody needs to know.
-//! Nothing is agreed on or saved: views that are different samples lead to different, equally good choices.
+//! Nothing is agreed on or saved: views that are different samples lead to different choices.
+//!
+//! Those samples are not uniform. Gossip passes on the newest records first, so a few nodes are in nearly all views. Such
+//! a scout's group fills up; it says so, and others are chosen, as in consistent hashing with bounded loads (Mirrokni
+//! et al. 2018).
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use starling_gossip::{Gossip, Member, MemberState};
-use starling_wire::NodeId;
 use starling_wire::ids::rendezvous;
+use starling_wire::{NodeId, Time};
 
 use crate::versions::{knows_v2, knows_v5};
 
@@ -22,10 +28,35 @@ const SCOUTS: usize = 3;
 const ONE_IN: u64 = 32;
 /// A full view that is smaller than this has no room for a group.
 const MIN_SAMPLE: usize = 256;
+/// The most members of a group: twice the average. A scout has a link to each, and needs some to spare for owners.
+pub(crate) const MAX_MEMBERS: usize = 192;
+/// A scout whose group was full is tried again after this long.
+const FULL_FOR: Duration = Duration::from_secs(300);
+/// The most scouts that are remembered as full.
+const MAX_FULL: usize = 64;
 
 /// Whether all members are in one group.
 pub(crate) const fn is_one_group(gossip: &Gossip) -> bool {
     gossip.live_count() <= ONE_GROUP
+}
+
+/// Scouts that have turned this node away, and when.
+#[derive(Debug, Default)]
+pub(crate) struct FullScouts(BTreeMap<NodeId, Time>);
+
+impl FullScouts {
+    pub(crate) fn insert(&mut self, scout: NodeId, now: Time) {
+        self.0.retain(|_, at| now.since(*at) < FULL_FOR);
+        if self.0.len() < MAX_FULL {
+            self.0.insert(scout, now);
+        }
+    }
+
+    pub(crate) fn contains(&self, scout: &NodeId, now: Time) -> bool {
+        self.0
+            .get(scout)
+            .is_some_and(|at| now.since(*at) < FULL_FOR)
+    }
 }
 
 /// The scouts in a node's view, ordered by id.
@@ -45,15 +76,27 @@ impl Scouts {
                 && (member.node == gossip.me() || member.fixed.is_some_and(knows))
         };
         let able = gossip.members().filter(is_able);
-        Self::among(able.map(|member| member.node), one_group)
+        Self::among(able.map(|member| member.node), gossip.live_count())
     }
 
-    /// `members` are ordered by id.
-    fn among(members: impl Iterator<Item = NodeId>, one_group: bool) -> Self {
-        let limit = if one_group { 0 } else { u64::MAX / ONE_IN };
-        let lowest = members.enumerate();
-        let lowest = lowest.take_while(|(rank, node)| *rank < SCOUTS || node.head() < limit);
+    /// `able` are ordered by id, and some of `members` in all.
+    fn among(able: impl Iterator<Item = NodeId>, members: usize) -> Self {
+        let limit = if members <= ONE_GROUP {
+            0
+        } else {
+            u64::MAX / ONE_IN
+        };
+        // By chance too few ids may lie below the limit. There is room for every member nevertheless.
+        let least = SCOUTS.max((SCOUTS * members).div_ceil(MAX_MEMBERS));
+        let lowest = able.enumerate();
+        let lowest = lowest.take_while(|(rank, node)| *rank < least || node.head() < limit);
         Self(lowest.map(|(_, node)| node).collect())
+    }
+
+    /// Leaves out those whose groups are full.
+    pub(crate) fn without(mut self, full: &FullScouts, now: Time) -> Self {
+        self.0.retain(|scout| !full.contains(scout, now));
+        self
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -82,7 +125,7 @@ impl Scouts {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::collections::BTreeSet;
 
     use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha12Rng;
@@ -97,7 +140,7 @@ mod tests {
     #[test]
     fn in_one_group_the_three_lowest_ids_are_the_scouts_of_all() {
         let members = members(ONE_GROUP);
-        let scouts = Scouts::among(members.iter().copied(), true);
+        let scouts = Scouts::among(members.iter().copied(), members.len());
         let lowest: Vec<_> = members.iter().copied().take(3).collect();
         assert!(members.iter().all(|member| scouts.of(member) == lowest));
     }
@@ -106,7 +149,7 @@ mod tests {
     fn groups_do_not_grow_with_the_cluster() {
         for count in [2_000, 10_000] {
             let members = members(count);
-            let scouts = Scouts::among(members.iter().copied(), false);
+            let scouts = Scouts::among(members.iter().copied(), members.len());
             let mut groups = BTreeMap::<NodeId, usize>::new();
             for scout in members.iter().flat_map(|member| scouts.of(member)) {
                 *groups.entry(scout).or_default() += 1;
@@ -117,10 +160,35 @@ mod tests {
     }
 
     #[test]
+    fn groups_have_room_for_all_where_no_id_is_low() {
+        let mut members = members(400);
+        members.retain(|node| node.head() >= u64::MAX / ONE_IN);
+        let scouts = Scouts::among(members.iter().copied(), members.len());
+        assert!(scouts.len() * MAX_MEMBERS >= SCOUTS * members.len());
+    }
+
+    #[test]
+    fn a_full_scout_is_replaced_and_tried_again_later() {
+        let members = members(1_000);
+        let member = members.last().unwrap();
+        let all = || Scouts::among(members.iter().copied(), members.len());
+        let first = all().of(member);
+        let mut full = FullScouts::default();
+        full.insert(first[0], Time::ZERO);
+        let next = all().without(&full, Time::ZERO).of(member);
+        assert_eq!((&next[..2], next.len()), (&first[1..], SCOUTS));
+        assert!(!next.contains(&first[0]));
+        assert_eq!(
+            all().without(&full, Time::ZERO + FULL_FOR).of(member),
+            first
+        );
+    }
+
+    #[test]
     fn a_member_keeps_the_scouts_that_stay() {
         let members = members(1_000);
-        let before = Scouts::among(members.iter().copied(), false);
-        let after = Scouts::among(members.iter().copied().skip(1), false);
+        let before = Scouts::among(members.iter().copied(), members.len());
+        let after = Scouts::among(members.iter().copied().skip(1), members.len());
         for member in &members {
             let mut staying = before.of(member);
             staying.retain(|scout| after.contains(scout));

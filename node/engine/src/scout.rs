@@ -10,9 +10,9 @@ use starling_wire::jobs::{JobMessage, Place};
 use starling_wire::{NodeId, Time};
 
 use crate::context::Ctx;
-use crate::groups::{ONE_GROUP, Scouts, is_one_group};
+use crate::groups::{MAX_MEMBERS, ONE_GROUP, Scouts, is_one_group};
 use crate::owner::known;
-use crate::versions::knows_v5;
+use crate::versions::{knows_v5, knows_v6};
 
 /// Where there are several groups, a member repeats what runs there after this long.
 pub(crate) const REPEAT: Duration = Duration::from_secs(30);
@@ -20,8 +20,6 @@ pub(crate) const REPEAT: Duration = Duration::from_secs(30);
 const OFFERED: usize = 4;
 /// A member that has been silent for this long is not in the group any more: it has missed two repetitions.
 const EXPIRY: Duration = Duration::from_secs(REPEAT.as_secs() * 5 / 2);
-/// The most members of a group.
-const MAX_MEMBERS: usize = 256;
 /// The most places that one answer names, and that are taken from one.
 pub(crate) const MAX_OFFERED: usize = 64;
 
@@ -68,6 +66,13 @@ impl Group {
         }
     }
 
+    /// Whether a node is no member, and cannot become one.
+    fn is_full_for(&self, node: &NodeId, now: Time) -> bool {
+        self.members.len() >= MAX_MEMBERS
+            && !self.members.contains_key(node)
+            && self.members(now).count() >= MAX_MEMBERS
+    }
+
     pub(crate) fn on_leave(&mut self, node: &NodeId) {
         self.changed |= self.members.remove(node).is_some();
     }
@@ -80,6 +85,18 @@ impl Group {
     /// Whether a node has joined or left since this was last asked.
     pub(crate) const fn take_changed(&mut self) -> bool {
         std::mem::replace(&mut self.changed, false)
+    }
+}
+
+/// A node has told or asked this scout. If the group has no room for it, too many know this scout: it is to use others.
+pub(crate) fn turn_away_if_full(node: NodeId, ctx: &mut Ctx<'_>) {
+    if is_one_group(ctx.gossip) || !ctx.group.is_full_for(&node, ctx.now) {
+        return;
+    }
+    // The view may lack it. An older version drops a frame that it does not know.
+    let fixed = ctx.gossip.member(&node).and_then(|member| member.fixed);
+    if fixed.is_none_or(knows_v6) {
+        ctx.send(node, JobMessage::GroupFull);
     }
 }
 
@@ -135,6 +152,7 @@ pub(crate) fn on_find(owner: NodeId, request: u64, need: &Need<'_>, tasks: u32, 
             parts,
         },
     );
+    turn_away_if_full(owner, ctx);
 }
 
 #[cfg(test)]

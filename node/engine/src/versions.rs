@@ -23,3 +23,8 @@ pub(crate) const fn knows_v4(fixed: &NodeStatic) -> bool {
 pub(crate) const fn knows_v5(fixed: &NodeStatic) -> bool {
     fixed.protocol >= 5
 }
+
+/// Whether a node knows what came with version 6: scouts whose groups are full say so.
+pub(crate) const fn knows_v6(fixed: &NodeStatic) -> bool {
+    fixed.protocol >= 6
+}

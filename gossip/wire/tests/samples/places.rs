@@ -81,6 +81,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         ("places", places(vec![])),
         ("places-parts", places(vec![vec![1, 2, 3].into()])),
         ("leave-group", JobMessage::LeaveGroup),
+        ("group-full", JobMessage::GroupFull),
         ("volumes", JobMessage::Volumes(vec![home, given_up])),
         ("volumes-sum", JobMessage::VolumesSum(StaticHash([7; 16]))),
     ];

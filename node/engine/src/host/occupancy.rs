@@ -17,6 +17,8 @@ use crate::versions::knows_v5;
 const TOGETHER: Duration = Duration::from_millis(10);
 /// A message that was sent without a link waits for one, and is taken to arrive if that comes up within this time.
 const DIALLING: Duration = Duration::from_millis(500);
+/// A large view is searched for better scouts no more often than this.
+const CHOOSE_EVERY: Duration = Duration::from_secs(1);
 /// Pressure that has fallen by more than this, in 1/255, is worth a message.
 const RELIEF: u8 = 32;
 
@@ -45,6 +47,8 @@ pub(crate) struct Told {
     scouts: Vec<Scout>,
     /// Whether there is a new one among them.
     changed: bool,
+    /// Until then they are kept as long as they can be used.
+    next_choice: Time,
     /// Nothing is told before this.
     next: Time,
     /// When something is to be told.
@@ -97,14 +101,22 @@ impl Told {
 
     /// Chooses scouts by the present view, and leaves the groups of the others.
     fn choose(&mut self, ctx: &mut Ctx<'_>) {
-        let mut chosen = Scouts::in_view(ctx.gossip).of(&ctx.me);
+        let is_usable =
+            |node: NodeId| ctx.is_alive(&node) && !ctx.full_scouts.contains(&node, ctx.now);
+        if ctx.now < self.next_choice && !is_one_group(ctx.gossip) && self.scouts().all(is_usable) {
+            return;
+        }
+        self.next_choice = ctx.now + CHOOSE_EVERY;
+        let scouts = Scouts::in_view(ctx.gossip).without(ctx.full_scouts, ctx.now);
+        let mut chosen = scouts.of(&ctx.me);
         chosen.retain(|node| *node != ctx.me);
         for Scout { node, .. } in self
             .scouts
             .extract_if(.., |scout| !chosen.contains(&scout.node))
         {
             let fixed = ctx.gossip.member(&node).and_then(|member| member.fixed);
-            if !is_one_group(ctx.gossip) && ctx.is_alive(&node) && fixed.is_some_and(knows_v5) {
+            // Also in one group: the cluster may outgrow it, and the scout would offer what it was last told.
+            if ctx.is_alive(&node) && fixed.is_some_and(knows_v5) {
                 ctx.send(node, JobMessage::LeaveGroup);
             }
         }

@@ -158,6 +158,7 @@ fn draw_scouts(need: &Need<'_>, wanted: usize, ctx: &mut Ctx<'_>) -> Vec<NodeId>
     } else {
         wanted
     };
+    let all = all.without(ctx.full_scouts, ctx.now);
     let wanted = wanted.min(all.len());
     let mut scouts = Vec::with_capacity(wanted);
     for _ in 0..wanted * DRAWS {

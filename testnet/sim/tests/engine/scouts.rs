@@ -1,7 +1,7 @@
 //! Scouts: who hears at once what runs where, and how an owner finds a place by asking them.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -199,4 +199,31 @@ fn a_task_remembers_the_offer_and_the_refusal_that_led_to_its_place() {
         }
     }
     assert!(refusals > 0);
+}
+
+#[test]
+fn members_turn_from_a_scout_that_all_know_to_others() {
+    let mut options = Options::new(1_200);
+    options.acquaintances = 8;
+    let mut world = World::new(6, options);
+    let sent = record(&mut world);
+    world.run_for(20 * SECOND);
+    let mut groups = BTreeMap::<NodeId, BTreeSet<NodeId>>::new();
+    for (from, to, message) in sent.borrow().iter() {
+        match message {
+            JobMessage::Occupied(_) => groups.entry(*to).or_default().insert(*from),
+            JobMessage::LeaveGroup => groups.entry(*to).or_default().remove(from),
+            _ => false,
+        };
+    }
+    // A group has room for 192. A few answers may be on their way.
+    let largest = groups.values().map(BTreeSet::len).max().unwrap();
+    assert!((160..=200).contains(&largest), "{largest}");
+    let mut scouts = BTreeMap::<NodeId, usize>::new();
+    for member in groups.values().flatten() {
+        *scouts.entry(*member).or_default() += 1;
+    }
+    assert!(scouts.len() >= 1_188, "{} have a scout", scouts.len());
+    // A scout that a member has left without a word would go on offering it as it was.
+    assert_eq!(scouts.values().max(), Some(&3));
 }
