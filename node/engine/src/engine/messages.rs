@@ -1,0 +1,123 @@
+//! Frames from other nodes, and the part of the engine that each message is for.
+
+use std::time::Duration;
+
+use starling_placement::Need;
+use starling_wire::jobs::JobMessage;
+use starling_wire::{Message, NodeId, Time, decode_frame};
+
+use super::Engine;
+use crate::effect::Effects;
+use crate::need::times;
+use crate::scout;
+
+impl Engine {
+    pub(super) fn frame(&mut self, now: Time, from: NodeId, bytes: &[u8], fx: &mut Effects) {
+        match decode_frame(bytes) {
+            Ok(Message::Gossip(message)) => {
+                let size = bytes.len();
+                self.gossiping(now, fx, |g, out| g.handle(now, from, message, size, out));
+            }
+            Ok(Message::Jobs(message)) => {
+                self.gossip.heard(now, from);
+                self.job_message(now, from, message, fx);
+            }
+            Err(error) => {
+                self.undecodable += 1;
+                tracing::debug!(?from, %error, "a frame that cannot be decoded");
+            }
+        }
+    }
+
+    /// Passes on to gossip what a message says of nodes and their load.
+    fn update_view(&mut self, now: Time, from: NodeId, message: &JobMessage, fx: &mut Effects) {
+        if let JobMessage::Room { load, .. }
+        | JobMessage::Claimed { load, .. }
+        | JobMessage::Reports { load, .. }
+        | JobMessage::Occupied(load) = message
+        {
+            self.gossip.observe_load(now, from, *load);
+        }
+        if let JobMessage::Places {
+            request,
+            items,
+            records,
+            parts,
+        } = message
+            && self.owner.has_asked(*request, &from)
+        {
+            self.gossiping(now, fx, |g, out| {
+                g.take_records(now, from, records.clone(), parts, out)
+            });
+            for place in items {
+                let age = Duration::from_millis(place.age_ms.into());
+                self.gossip.hear_load(now, place.node, place.load, age);
+            }
+        }
+    }
+
+    pub(super) fn job_message(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        message: JobMessage,
+        fx: &mut Effects,
+    ) {
+        self.update_view(now, from, &message, fx);
+        let (owner, host, mut ctx) = self.split(now, fx);
+        match message {
+            JobMessage::Probe { .. }
+            | JobMessage::Claim { .. }
+            | JobMessage::Wait { .. }
+            | JobMessage::Pass
+            | JobMessage::Halt(_)
+            | JobMessage::Noted(_)
+            | JobMessage::Acting(_)
+            | JobMessage::Token(_)
+            | JobMessage::Leased { .. }
+            | JobMessage::Audit(_) => host.message(from, message, &mut ctx),
+            JobMessage::Room { .. }
+            | JobMessage::Claimed { .. }
+            | JobMessage::Reports { .. }
+            | JobMessage::Copy { .. }
+            | JobMessage::Copied { .. }
+            | JobMessage::Lease { .. }
+            | JobMessage::Released(_)
+            | JobMessage::Disown(_)
+            | JobMessage::Found(_)
+            | JobMessage::Await { .. }
+            | JobMessage::Awaited { .. }
+            | JobMessage::Places { .. } => {
+                owner.message(from, message, &mut ctx);
+            }
+            JobMessage::Find {
+                request,
+                need,
+                class,
+                max_slowdown,
+                constraints,
+                tasks,
+            } => {
+                let need = Need {
+                    resources: need,
+                    constraints: &constraints,
+                    class,
+                    max_slowdown: times(max_slowdown),
+                };
+                scout::on_find(from, request, &need, tasks, &mut ctx);
+            }
+            JobMessage::Occupied(_) => {
+                scout::turn_away_if_full(from, &mut ctx);
+                self.group.on_occupied(from, now);
+            }
+            JobMessage::GroupFull => self.full_scouts.insert(from, now),
+            JobMessage::LeaveGroup => self.group.on_leave(&from),
+            JobMessage::Volumes(homes) => self.on_volumes(from, homes, now, fx),
+            JobMessage::VolumesSum(sum) if sum == self.volumes.sum() => {}
+            JobMessage::VolumesSum(_) => self.on_volumes_differ(from, now, fx),
+            JobMessage::VolumeCopies(_)
+            | JobMessage::VolumeCopiesSum(_)
+            | JobMessage::TakeVolume { .. } => self.copies_message(from, message, now, fx),
+        }
+    }
+}
