@@ -69,6 +69,17 @@ impl Run {
         runs.count()
     }
 
+    /// Whether an update is under way. One that stops old tasks first has none of its own for a while.
+    fn is_updating(world: &World) -> bool {
+        world.nodes().into_iter().any(|node| {
+            let mut jobs = world
+                .engine(node)
+                .into_iter()
+                .flat_map(|engine| engine.jobs());
+            jobs.any(|job| job.actor == node && job.is_updating() && !job.update.given_up)
+        })
+    }
+
     pub(super) fn updated(mut self) -> Result<Seen, String> {
         let first = self.version(None);
         let taker = self.some_node();
@@ -115,6 +126,7 @@ impl Run {
                 .filter(|(runs, wanted)| *runs > 0 || wanted.is_some())
                 .collect();
             matches!(there[..], [(runs, Some(wanted))] if runs == wanted as usize)
+                && !Self::is_updating(world)
         };
         let settled = self.world.run_until(400 * SECOND, is_settled);
         self.world.run_for(30 * SECOND);

@@ -203,3 +203,9 @@ fn an_update_that_was_completed_elsewhere_gets_all_its_tasks() {
 fn an_update_after_a_cut_has_three_owners() {
     run(961_676, Weather::Updated);
 }
+
+/// The last update had started no task when the faults ended, and was judged before it was complete.
+#[test]
+fn an_update_that_has_just_begun_is_waited_for() {
+    run(965_864, Weather::Updated);
+}
