@@ -145,7 +145,8 @@ impl Owner {
             self.take_same_term(from, &copy, ctx);
             Answer::Taken
         };
-        let answer = if self.merge_completion(from, &copy, ctx) {
+        let answer = if self.merge_completion(from, &copy, ctx) | self.refute_rollback(from, &copy)
+        {
             Answer::Owing
         } else {
             answer
@@ -153,6 +154,20 @@ impl Owner {
         self.merge(from, copy, ctx);
         self.forget_foreign(id, ctx);
         answer
+    }
+
+    /// The sender has given up an update that is complete here. It has to hear that before it stops the job, since the
+    /// earlier one is stopped too. Says whether that is so.
+    fn refute_rollback(&mut self, from: NodeId, copy: &JobCopy) -> bool {
+        let is_complete = self
+            .jobs
+            .get(&copy.job)
+            .is_some_and(|job| job.update.complete);
+        let refutes = is_complete && copy.update.given_up && !copy.update.complete;
+        if refutes {
+            self.replicator.state(from, copy.job, None);
+        }
+        refutes
     }
 
     /// Another owner may know that the job is to have another number of tasks, and how far an update is.

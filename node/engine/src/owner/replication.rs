@@ -279,12 +279,14 @@ impl Owner {
                 job.role.has_reported(&from);
             }
             let is_owner = job.owners.contains(&from);
+            let rolls_back = job.actor == ctx.me && job.is_updating() && job.update.given_up;
             if is_owner {
                 // The submit is answered before the end is announced.
                 self.acknowledge(id, ctx);
             }
-            if is_owner && owing.contains(&id) && self.uncommitted.contains_key(&id) {
-                // It knows more, maybe that these ends were announced before: then they are not announced again.
+            let announces = is_owner && self.uncommitted.contains_key(&id);
+            if owing.contains(&id) && (announces || rolls_back) {
+                // It knows more: maybe that these ends were announced before, or that the update is complete.
                 self.replicator.hold_back(from, id, news.tasks);
                 let again = ctx.now + ctx.config.resend;
                 self.timers.insert((again, Timer::Copy(from, seq)));

@@ -209,3 +209,9 @@ fn an_update_after_a_cut_has_three_owners() {
 fn an_update_that_has_just_begun_is_waited_for() {
     run(965_864, Weather::Updated);
 }
+
+/// An owner that had completed an update in a cut acknowledged its rollback: both versions were stopped.
+#[test]
+fn a_rollback_waits_for_an_owner_that_completed_the_update() {
+    run(970_194, Weather::Updated);
+}
