@@ -488,6 +488,7 @@ impl Owner {
                 task.retry_node = None;
                 task.decision = None;
                 task.search = None;
+                task.leaves_at = None;
             }
         }
         invariant!(

@@ -215,3 +215,9 @@ fn an_update_that_has_just_begun_is_waited_for() {
 fn a_rollback_waits_for_an_owner_that_completed_the_update() {
     run(970_194, Weather::Updated);
 }
+
+/// A task was about to leave when its owner stepped down. Found running later, it was neither counted nor stopped.
+#[test]
+fn a_task_that_was_leaving_in_an_earlier_term_is_counted() {
+    run(986_589, Weather::Updated);
+}
