@@ -189,7 +189,9 @@ impl Owner {
         };
         let copies = self.copies_of(job, |node| ctx.is_alive(node), ctx.me);
         let mut former = job.former.iter();
-        let all_know = former.all(|node| ctx.is_alive(node) && self.replicator.has_all(node, id));
+        // Only the node that took the job is sure to know who its first owners were.
+        let all_know = job.taker == ctx.me
+            && former.all(|node| ctx.is_alive(node) && self.replicator.has_all(node, id));
         let (since, _) = *self.updates.progress.entry(id).or_insert((ctx.now, 0));
         let enough = if since + AWAY <= ctx.now {
             copies as usize * 2 >= job.owners.len()

@@ -221,3 +221,9 @@ fn a_rollback_waits_for_an_owner_that_completed_the_update() {
 fn a_task_that_was_leaving_in_an_earlier_term_is_counted() {
     run(986_589, Weather::Updated);
 }
+
+/// An owner that came later took over a rollback, and did not know of the replaced ones that had completed the update.
+#[test]
+fn a_later_owner_waits_before_it_ends_a_rollback() {
+    run(985_060, Weather::Updated);
+}
