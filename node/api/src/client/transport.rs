@@ -1,0 +1,231 @@
+//! How a client's requests travel: over a kept connection, with limits on time and size.
+
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::{Method, Request, Response};
+use hyper_util::rt::TokioIo;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::Client;
+use crate::connect::Connection;
+use crate::{ApiError, ClientError, Streamed, Target};
+
+/// How long an answer's headers may take; the daemon itself gives up earlier.
+const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+
+/// The largest answer that is read: a job with a hundred thousand tasks takes about forty million.
+const MAX_ANSWER: usize = 256 << 20;
+
+#[derive(Debug)]
+pub(super) struct Link {
+    sender: SendRequest<Full<Bytes>>,
+    host: String,
+}
+
+/// Why a request has no answer.
+enum Failed {
+    /// It was never sent.
+    Unsent(String),
+    /// The connection broke, and the daemon may have had it.
+    Cut(String),
+    /// There was none in time.
+    Late,
+}
+
+impl Failed {
+    fn problem(self) -> String {
+        match self {
+            Self::Unsent(problem) | Self::Cut(problem) => problem,
+            Self::Late => "its answer took too long".to_owned(),
+        }
+    }
+}
+
+impl Client {
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        self.call(Method::GET, path, Bytes::new()).await
+    }
+
+    pub(super) async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: Option<&impl Serialize>,
+    ) -> Result<T, ClientError> {
+        let body = body.map(|body| self.encoded(body)).transpose()?;
+        self.call(Method::POST, path, body.unwrap_or_default())
+            .await
+    }
+
+    pub(super) fn encoded(&self, body: &impl Serialize) -> Result<Bytes, ClientError> {
+        let body = serde_json::to_vec(body);
+        let body =
+            body.map_err(|error| self.broken(format!("the request does not encode: {error}")));
+        Ok(body?.into())
+    }
+
+    pub(super) async fn call<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<T, ClientError> {
+        let body = self.exchange_whole(method, path, body).await?;
+        serde_json::from_slice(&body)
+            .map_err(|error| self.broken(format!("its answer does not decode: {error}")))
+    }
+
+    /// An answer's whole body, if it is a success.
+    pub(super) async fn exchange_whole(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Bytes, ClientError> {
+        let (response, link) = self.send(method, path, body).await?;
+        let status = response.status();
+        let body = tokio::time::timeout(ANSWER_LIMIT, read(response.into_body()))
+            .await
+            .unwrap_or_else(|_| Err("its answer took too long".to_owned()))
+            .map_err(|problem| self.broken(problem))?;
+        *self.idle.lock().await = Some(link);
+        if !status.is_success() {
+            return Err(self.refusal(status, &body));
+        }
+        Ok(body)
+    }
+
+    pub(super) async fn stream<T: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> Result<Streamed<T>, ClientError> {
+        self.stream_of(Method::GET, path, Bytes::new()).await
+    }
+
+    pub(super) async fn stream_of<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Streamed<T>, ClientError> {
+        let (response, _link) = self.send(method, path, body).await?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(Streamed::new(response.into_body(), self.target.to_string()));
+        }
+        let body = read(response.into_body())
+            .await
+            .map_err(|problem| self.broken(problem))?;
+        Err(self.refusal(status, &body))
+    }
+
+    /// Sends a request and awaits the answer's headers. A request that a kept connection did not
+    /// take any more, because the daemon had closed it, goes out again over a new one; so does a
+    /// question that it took and never answered.
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<(Response<Incoming>, Link), ClientError> {
+        let kept = self.idle.lock().await.take();
+        if let Some(mut link) = kept
+            && link.sender.ready().await.is_ok()
+        {
+            let request = self.request(&link, &method, path, &body)?;
+            match self.exchange(&mut link, request).await {
+                Ok(response) => return Ok((response, link)),
+                Err(Failed::Unsent(_)) => {}
+                Err(Failed::Cut(_)) if method == Method::GET => {}
+                Err(failed) => return Err(self.broken(failed.problem())),
+            }
+        }
+        let mut link = self.dial().await?;
+        let request = self.request(&link, &method, path, &body)?;
+        match self.exchange(&mut link, request).await {
+            Ok(response) => Ok((response, link)),
+            Err(failed) => Err(self.broken(failed.problem())),
+        }
+    }
+
+    /// The answer's headers.
+    async fn exchange(
+        &self,
+        link: &mut Link,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, Failed> {
+        let sent = link.sender.try_send_request(request);
+        match tokio::time::timeout(ANSWER_LIMIT, sent).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(mut error)) => {
+                let unsent = error.take_message().is_some();
+                let problem = error.into_error().to_string();
+                Err(match unsent {
+                    true => Failed::Unsent(problem),
+                    false => Failed::Cut(problem),
+                })
+            }
+            Err(_) => Err(Failed::Late),
+        }
+    }
+
+    async fn dial(&self) -> Result<Link, ClientError> {
+        let (connection, host) = Connection::open(&self.target).await?;
+        let (sender, connection) = http1::handshake(TokioIo::new(connection))
+            .await
+            .map_err(|error| self.broken(error.to_string()))?;
+        // It ends when the sender and the last body are dropped; its error reaches them.
+        tokio::spawn(connection);
+        Ok(Link { sender, host })
+    }
+
+    fn request(
+        &self,
+        link: &Link,
+        method: &Method,
+        path: &str,
+        body: &Bytes,
+    ) -> Result<Request<Full<Bytes>>, ClientError> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("host", &link.host);
+        if !body.is_empty() {
+            request = request.header("content-type", "application/json");
+        }
+        if let Target::Tcp {
+            token: Some(token), ..
+        } = &*self.target
+        {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
+        request
+            .body(Full::new(body.clone()))
+            .map_err(|error| self.broken(format!("not a request: {error}")))
+    }
+
+    fn refusal(&self, status: hyper::StatusCode, body: &[u8]) -> ClientError {
+        serde_json::from_slice::<ApiError>(body).map_or_else(
+            |_| self.broken(format!("it answered {status} without a reason")),
+            ClientError::Refused,
+        )
+    }
+
+    fn broken(&self, problem: impl Into<String>) -> ClientError {
+        ClientError::Broken {
+            at: self.target.to_string(),
+            problem: problem.into(),
+        }
+    }
+}
+
+async fn read(body: Incoming) -> Result<Bytes, String> {
+    Limited::new(body, MAX_ANSWER)
+        .collect()
+        .await
+        .map(http_body_util::Collected::to_bytes)
+        .map_err(|error| error.to_string())
+}
