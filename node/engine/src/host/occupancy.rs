@@ -51,6 +51,9 @@ pub(crate) struct Told {
     next_choice: Time,
     /// Nothing is told before this.
     next: Time,
+    /// What was last told to be reserved, and whether that was less than before.
+    reserved: Resources,
+    freed: bool,
     /// When something is to be told.
     due: Option<Time>,
     /// When all were last told, and of what pressure.
@@ -156,7 +159,11 @@ impl Host {
         if !self.told.scouts.iter().any(is_due) {
             return;
         }
-        if ctx.now < self.told.next {
+        let reserved = self.held.reserved();
+        // In a large and busy cluster many owners turn to room that has just come free: that it is taken cannot wait.
+        let is_taken =
+            self.told.freed && !reserved.fits(&self.told.reserved) && !is_one_group(ctx.gossip);
+        if ctx.now < self.told.next && !is_taken {
             self.told.due = Some(self.told.next);
             return;
         }
@@ -171,6 +178,8 @@ impl Host {
             scout.dialled = (!ctx.gossip.is_linked(&scout.node)).then_some(ctx.now);
             ctx.send(scout.node, JobMessage::Occupied(load));
         }
+        self.told.freed = !is_taken && !self.told.reserved.fits(&reserved);
+        self.told.reserved = reserved;
         self.told.next = ctx.now + TOGETHER;
     }
 }

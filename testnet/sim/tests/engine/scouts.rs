@@ -227,3 +227,33 @@ fn members_turn_from_a_scout_that_all_know_to_others() {
     // A scout that a member has left without a word would go on offering it as it was.
     assert_eq!(scouts.values().max(), Some(&3));
 }
+
+#[test]
+fn scouts_hear_at_once_that_room_which_had_just_come_free_is_taken() {
+    let mut options = Options::new(100);
+    options.acquaintances = 8;
+    let mut world = World::new(7, options);
+    world.run_for(30 * SECOND);
+    let owner = no_scouts(&world, 1)[0];
+    let host = placed(&mut world, owner);
+    world.run_for(SECOND);
+    let sent = record(&mut world);
+    let held = world.engine(host).unwrap().held().next().unwrap();
+    let halt = JobMessage::Halt(vec![(held.task, held.epoch)]);
+    world.inject(owner, host, &Message::Jobs(halt));
+    assert!(world.run_until(SECOND, |_| !told(&sent, host).is_empty()));
+    let scouts = told(&sent, host);
+    sent.borrow_mut().clear();
+    let claim = JobMessage::Claim {
+        request: 1,
+        job: JobId(1),
+        spec: Arc::new(spec()),
+        tasks: vec![(0, 1)],
+        owners: vec![],
+        load: None,
+    };
+    world.inject(owner, host, &Message::Jobs(claim));
+    // Other changes wait for 10 ms.
+    world.run_for(Duration::from_millis(2));
+    assert_eq!(told(&sent, host), scouts);
+}

@@ -77,6 +77,7 @@ pub(super) fn single_servers(quick: bool) -> Result<Row, String> {
             aims.push(Aim::alone(ours(RESPONSE), Bound::AtMost(3.1)));
         }
         aims.push(Aim::over(ours(RESPONSE), random, Bound::AtMost(1.0)));
+        aims.push(Aim::alone(ours("live_per_task"), Bound::AtMost(3.0)));
     }
     Ok(Row {
         name: "M/M/1",
