@@ -129,7 +129,7 @@ fn a_host_refuses_a_task_that_others_who_came_meanwhile_would_slow() {
 #[test]
 fn an_owner_claims_places_that_its_view_lacked() {
     // Views take minutes to fill: until then they are samples, as they are for good in a larger cluster.
-    let mut options = Options::new(400);
+    let mut options = Options::new(600);
     options.acquaintances = 8;
     let mut world = World::new(4, options);
     world.run_for(20 * SECOND);
