@@ -50,6 +50,13 @@ pub struct Predicted {
     pub slowdown_from: Option<Origin>,
 }
 
+impl Predicted {
+    /// What the task and those who run there lose, as a share of a task's best speed: 0 alone on its best platform.
+    pub fn loss(&self) -> f64 {
+        1.0 - self.speed / self.slowdown + self.harm
+    }
+}
+
 /// A score in parts; the greater the total, the better the fit.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FitScore {

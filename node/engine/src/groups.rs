@@ -40,6 +40,11 @@ pub(crate) const fn is_one_group(gossip: &Gossip) -> bool {
     gossip.live_count() <= ONE_GROUP
 }
 
+/// Whether there are several groups and the view may lack members: it is full, or still growing.
+pub(crate) fn view_is_partial(gossip: &Gossip) -> bool {
+    !is_one_group(gossip) && !gossip.is_complete()
+}
+
 /// Scouts that have turned this node away, and when.
 #[derive(Debug, Default)]
 pub(crate) struct FullScouts(BTreeMap<NodeId, Time>);

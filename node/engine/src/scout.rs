@@ -10,7 +10,7 @@ use starling_wire::jobs::{JobMessage, Place};
 use starling_wire::{NodeId, Time};
 
 use crate::context::Ctx;
-use crate::groups::{MAX_MEMBERS, ONE_GROUP, Scouts, is_one_group};
+use crate::groups::{MAX_MEMBERS, ONE_GROUP, Scouts, is_one_group, view_is_partial};
 use crate::owner::known;
 use crate::versions::{knows_v5, knows_v6};
 
@@ -137,10 +137,10 @@ pub(crate) fn on_find(owner: NodeId, request: u64, need: &Need<'_>, tasks: u32, 
     });
     let items: Vec<Place> = items.collect();
     // Where this view lacks members, so does the owner's. It needs a place for each task, and one to spare.
-    let unknown = if is_one_group(gossip) || gossip.is_complete() {
-        0
-    } else {
+    let unknown = if view_is_partial(gossip) {
         tasks.saturating_add(1) as usize
+    } else {
+        0
     };
     let (records, parts) = gossip.records_of(items.iter().take(unknown).map(|place| place.node));
     ctx.send(

@@ -38,14 +38,18 @@ impl SearchLog {
         &self.refusals
     }
 
-    /// A search begins, which asks these scouts.
-    pub(crate) fn on_search(&mut self, scouts: &[NodeId]) {
+    /// A search begins.
+    pub(crate) fn on_search(&mut self) {
+        self.offers.clear();
+    }
+
+    pub(crate) fn on_ask(&mut self, scouts: &[NodeId]) {
         let unanswered = |scout: &NodeId| Offer {
             scout: *scout,
             places: None,
             best: Vec::new(),
         };
-        self.offers = scouts.iter().map(unanswered).collect();
+        self.offers.extend(scouts.iter().map(unanswered));
     }
 
     pub(crate) fn on_offer(
@@ -77,14 +81,14 @@ mod tests {
     fn the_latest_refusals_outlast_a_search_and_offers_do_not() {
         let node = |byte| NodeId([byte; 32]);
         let mut log = SearchLog::default();
-        log.on_search(&[node(1), node(2)]);
+        log.on_ask(&[node(1), node(2)]);
         log.on_offer(node(1), 20, (0..20).map(node));
         let answers = log.offers().iter().map(|o| (o.places, o.best.len()));
         assert!(answers.eq([(Some(20), MAX_BEST), (None, 0)]));
         for host in (0..20).chain([18]) {
             log.on_refusal(node(host), Refusal::Full);
         }
-        log.on_search(&[]);
+        log.on_search();
         assert!(log.offers().is_empty());
         let hosts = log.refusals().iter().map(|(host, _)| *host);
         assert!(hosts.eq([12, 13, 14, 15, 16, 17, 19, 18].map(node)));

@@ -22,7 +22,7 @@ use super::volumes::Binding;
 use super::{Owner, Timer};
 use crate::context::Ctx;
 use crate::invariant::{invariant, violated};
-use crate::job::Job;
+use crate::job::{Job, SearchLog};
 use crate::need::need_of;
 use crate::scout;
 
@@ -107,8 +107,8 @@ impl Owner {
         let tasks = u32::try_from(entry.count()).unwrap_or(u32::MAX);
         let (spec, asks_hosts) = (Arc::clone(&job.spec), job.asks_hosts);
         self.queue.begin_round(&key, request);
+        self.log_search(key.1, SearchLog::on_search);
         if asks_hosts || !self.search(request, key, &spec, tasks.min(ROUND_TASKS), ctx) {
-            self.log_search(key.1, |log| log.on_search(&[]));
             self.plan_round(request, key, None, ctx);
         }
     }
@@ -223,7 +223,11 @@ impl Owner {
     }
 
     /// What is known of places, and what this node is about to start there.
-    fn known_places<'a>(&self, places: &BTreeSet<NodeId>, ctx: &Ctx<'a>) -> Vec<Known<'a, NodeId>> {
+    pub(super) fn known_places<'a>(
+        &self,
+        places: &BTreeSet<NodeId>,
+        ctx: &Ctx<'a>,
+    ) -> Vec<Known<'a, NodeId>> {
         let gossip = ctx.gossip;
         let members = places.iter().filter_map(|node| gossip.member(node));
         let members = members.filter_map(known);

@@ -1,10 +1,12 @@
 //! Looking for places: of two groups a scout each is asked for the best ones. These are the two choices of
-//! Mitzenmacher (2001), between neighbourhoods instead of nodes.
+//! Mitzenmacher (2001), between neighbourhoods instead of nodes. Two groups are a small part of a large cluster, so there a
+//! third is asked if neither has a good place.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rand::RngExt;
+use starling_placement::plan::Known;
 use starling_placement::{Need, could_ever, feasible};
 use starling_wire::jobs::{JobMessage, Place};
 use starling_wire::{JobId, JobSpec, NodeId};
@@ -14,13 +16,17 @@ use super::queue::Key;
 use super::zones;
 use super::{Owner, Timer};
 use crate::context::Ctx;
-use crate::groups::{Scouts, is_one_group};
+use crate::groups::{Scouts, view_is_partial};
 use crate::job::SearchLog;
 use crate::need::{asks_hosts, need_of};
 use crate::scout::{self, MAX_OFFERED};
 
 /// How many groups are looked into for a task.
 const GROUPS: usize = 2;
+/// A search that finds no good place goes on until it has looked into this many.
+const MAX_GROUPS: usize = 3;
+/// A place is good if the task and those who run there are predicted to lose no more than this share of a task's best speed.
+const MAX_LOSS: f64 = 0.1;
 /// For so many tasks of a job one group more.
 const TASKS_A_GROUP: u32 = 16;
 /// How often a group is drawn at most for each that is looked into, to find different ones.
@@ -29,7 +35,10 @@ const DRAWS: usize = 2;
 /// A search for places under way.
 pub(super) struct Search {
     key: Key,
-    /// Scouts that have not answered.
+    tasks: u32,
+    /// All scouts that were asked.
+    asked: Vec<NodeId>,
+    /// Those that have not answered.
     silent: Vec<NodeId>,
     places: BTreeSet<NodeId>,
 }
@@ -63,46 +72,88 @@ impl Owner {
         if !by_scouts || (zones::is_spread(spec) && zones::has_several(ctx)) {
             return false;
         }
-        let need = need_of(spec);
-        let mut search = Search {
-            key,
-            silent: Vec::new(),
-            places: BTreeSet::new(),
-        };
         let wanted = GROUPS + (tasks / TASKS_A_GROUP) as usize;
-        let scouts = draw_scouts(&need, wanted, ctx);
+        let scouts = draw_scouts(&need_of(spec), wanted, &[], ctx);
         if scouts.is_empty() {
             return false;
         }
-        self.log_search(key.1, |log| log.on_search(&scouts));
-        for scout in scouts {
+        let search = Search {
+            key,
+            tasks,
+            asked: Vec::new(),
+            silent: Vec::new(),
+            places: BTreeSet::new(),
+        };
+        self.ask_scouts(request, search, spec, &scouts, ctx);
+        if self.searches.contains_key(&request) {
+            let deadline = ctx.now + ctx.config.probe_timeout;
+            self.timers.insert((deadline, Timer::Search(request)));
+        }
+        true
+    }
+
+    /// Goes on with a search in the groups of these scouts. It ends here if there is no answer to wait for.
+    fn ask_scouts(
+        &mut self,
+        request: u64,
+        mut search: Search,
+        spec: &JobSpec,
+        scouts: &[NodeId],
+        ctx: &mut Ctx<'_>,
+    ) {
+        let job = search.job();
+        self.log_search(job, |log| log.on_ask(scouts));
+        search.asked.extend(scouts);
+        for &scout in scouts {
             if scout == ctx.me {
-                search.places = scout::places(ctx);
-                self.log_search(key.1, |log| log.on_offer(scout, search.places.len(), []));
-            } else {
-                search.silent.push(scout);
+                let places = scout::places(ctx);
+                self.log_search(job, |log| log.on_offer(scout, places.len(), []));
+                search.places.extend(places);
+                continue;
             }
-        }
-        if search.silent.is_empty() {
-            self.plan_round(request, key, Some(&search.places), ctx);
-            return true;
-        }
-        self.counters.probes += search.silent.len() as u64;
-        for scout in &search.silent {
             let find = JobMessage::Find {
                 request,
                 need: spec.need,
-                class: need.class,
+                class: need_of(spec).class,
                 max_slowdown: spec.max_slowdown,
                 constraints: spec.constraints.clone(),
-                tasks,
+                tasks: search.tasks,
             };
-            ctx.send(*scout, find);
+            ctx.send(scout, find);
+            search.silent.push(scout);
+            self.counters.probes += 1;
         }
-        let deadline = ctx.now + ctx.config.probe_timeout;
-        self.timers.insert((deadline, Timer::Search(request)));
-        self.searches.insert(request, search);
-        true
+        if search.silent.is_empty() {
+            self.plan_round(request, search.key, Some(&search.places), ctx);
+        } else {
+            self.searches.insert(request, search);
+        }
+    }
+
+    /// Asks one more group if that is worth a round trip, within the deadline of the search. Returns whether it did.
+    fn widen_search(&mut self, request: u64, ctx: &mut Ctx<'_>) -> bool {
+        let Some(search) = self.searches.get(&request) else {
+            return false;
+        };
+        if search.asked.len() >= MAX_GROUPS || !view_is_partial(ctx.gossip) {
+            return false;
+        }
+        let Some(job) = self.jobs.get(&search.job()) else {
+            return false;
+        };
+        let spec = Arc::clone(&job.spec);
+        let need = need_of(&spec);
+        if !all_are_poor(&need, &self.known_places(&search.places, ctx), ctx) {
+            return false;
+        }
+        let scouts = draw_scouts(&need, 1, &search.asked, ctx);
+        if !scouts.is_empty()
+            && let Some(search) = self.searches.remove(&request)
+        {
+            self.ask_scouts(request, search, &spec, &scouts, ctx);
+            return true;
+        }
+        false
     }
 
     /// A scout named places.
@@ -124,7 +175,7 @@ impl Owner {
         search.places.extend(places.clone());
         let (job, is_complete) = (search.job(), search.silent.is_empty());
         self.log_search(job, |log| log.on_offer(from, places.len(), places));
-        if is_complete {
+        if is_complete && !self.widen_search(request, ctx) {
             self.end_search(request, ctx);
         }
     }
@@ -149,11 +200,26 @@ impl Owner {
     }
 }
 
+/// Whether nodes are known to suit a task differently, and none of these places is a good one.
+fn all_are_poor(need: &Need<'_>, places: &[Known<'_, NodeId>], ctx: &Ctx<'_>) -> bool {
+    ctx.knowledge.judge(&ctx.config.policy, |fit| {
+        let is_good = |place: &Known<'_, NodeId>| {
+            let score = fit.fit(need, &place.facts, &place.load);
+            let loss = score.predicted.map_or(0.0, |predicted| predicted.loss());
+            feasible(need, &place.facts, &place.load).is_ok()
+                && score.within(need).is_ok()
+                && loss <= MAX_LOSS
+        };
+        fit.spreads(need) && !places.iter().any(is_good)
+    })
+}
+
 /// Scouts of nodes drawn at random that have room, as far as is known here: so emptier groups are drawn more often.
-fn draw_scouts(need: &Need<'_>, wanted: usize, ctx: &mut Ctx<'_>) -> Vec<NodeId> {
+/// Those that were `asked` are left out.
+fn draw_scouts(need: &Need<'_>, wanted: usize, asked: &[NodeId], ctx: &mut Ctx<'_>) -> Vec<NodeId> {
     let gossip = ctx.gossip;
     let all = Scouts::in_view(gossip);
-    let wanted = if all.know_all() && (is_one_group(gossip) || gossip.is_complete()) {
+    let wanted = if all.know_all() && !view_is_partial(gossip) {
         1
     } else {
         wanted
@@ -172,7 +238,7 @@ fn draw_scouts(need: &Need<'_>, wanted: usize, ctx: &mut Ctx<'_>) -> Vec<NodeId>
             break;
         };
         let mut theirs = all.of(&drawn.node);
-        theirs.retain(|scout| !scouts.contains(scout));
+        theirs.retain(|scout| !scouts.contains(scout) && !asked.contains(scout));
         if theirs.contains(&ctx.me) {
             scouts.push(ctx.me);
         } else if !theirs.is_empty() {

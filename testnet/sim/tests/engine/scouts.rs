@@ -1,12 +1,13 @@
 //! Scouts: who hears at once what runs where, and how an owner finds a place by asking them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_engine::{Command, Reply};
+use starling_engine::{Command, Reply, TaskState};
+use starling_placement::{ClassId, Classes, Company, Contention, Origin, Speed};
 use starling_sim::sim::{Options, World};
 use starling_wire::jobs::{JobMessage, Refusal};
 use starling_wire::{JobId, Load, Message, NodeId};
@@ -256,4 +257,90 @@ fn scouts_hear_at_once_that_room_which_had_just_come_free_is_taken() {
     // Other changes wait for 10 ms.
     world.run_for(Duration::from_millis(2));
     assert_eq!(told(&sent, host), scouts);
+}
+
+/// Every place slows a task, and the task harms others there, by as much.
+#[derive(Debug)]
+struct Everywhere {
+    slowdown: f64,
+    harm: f64,
+}
+
+impl Classes for Everywhere {
+    fn speed(&self, _: ClassId, _: &str) -> Option<Speed> {
+        None
+    }
+
+    fn contention(&self, _: ClassId, _: &str, _: &Company) -> Option<Contention> {
+        Some(Contention {
+            slowdown: self.slowdown,
+            harm: self.harm,
+            deviation: 0.0,
+            origin: Origin::Own,
+            shares_cpu: false,
+        })
+    }
+
+    fn platform(&self, _: &str) -> f64 {
+        1.0
+    }
+
+    fn disturbs(&self) -> bool {
+        true
+    }
+}
+
+/// A cluster of several groups whose views are still filling.
+fn forming(slowdown: f64, harm: f64) -> World {
+    let mut options = Options::new(160);
+    options.acquaintances = 8;
+    options.config.classes = Some(Arc::new(Everywhere { slowdown, harm }));
+    let mut world = World::new(8, options);
+    world.run_for(25 * SECOND);
+    world
+}
+
+/// Runs a task. Returns how many different scouts were asked for it, and how many answered.
+fn asked_and_answered(world: &mut World, owner: NodeId) -> (usize, usize) {
+    let job = world.submit(owner, spec()).unwrap();
+    let runs = |world: &World| world.job(owner, job).unwrap().tasks[0].state == TaskState::Running;
+    assert!(world.run_until(SECOND, runs));
+    let task = &world.job(owner, job).unwrap().tasks[0];
+    let offers = task.search.as_ref().unwrap().offers();
+    let scouts: BTreeSet<NodeId> = offers.iter().map(|offer| offer.scout).collect();
+    let answered = offers.iter().filter(|offer| offer.places.is_some());
+    (scouts.len(), answered.count())
+}
+
+#[test]
+fn a_third_scout_is_asked_only_if_two_offer_no_good_place() {
+    for (slowdown, harm, scouts) in [(1.05, 0.0, 2), (1.5, 0.0, 3), (1.05, 0.08, 3)] {
+        let mut world = forming(slowdown, harm);
+        for owner in no_scouts(&world, 5) {
+            let asked = asked_and_answered(&mut world, owner);
+            assert_eq!(asked, (scouts, scouts), "{slowdown}, {harm}");
+        }
+    }
+}
+
+#[test]
+fn an_owner_whose_view_has_all_members_asks_no_third_scout() {
+    let mut world = forming(1.5, 0.0);
+    let owner = no_scouts(&world, 1)[0];
+    let has_all = |world: &World| world.engine(owner).unwrap().gossip().is_complete();
+    assert!(world.run_until(300 * SECOND, has_all));
+    assert_eq!(asked_and_answered(&mut world, owner), (2, 2));
+}
+
+#[test]
+fn the_first_offers_are_used_if_the_third_scout_is_silent() {
+    let mut world = forming(1.5, 0.0);
+    let owner = no_scouts(&world, 1)[0];
+    let questions = Cell::new(0);
+    world.loses = Some(Box::new(move |_, _, message| match message {
+        Message::Jobs(JobMessage::Find { .. }) => questions.replace(questions.get() + 1) == 2,
+        Message::Jobs(JobMessage::Probe { .. }) => panic!("the offers were dropped"),
+        _ => false,
+    }));
+    assert_eq!(asked_and_answered(&mut world, owner), (3, 2));
 }
