@@ -123,6 +123,14 @@ impl Directory {
         self.places(|endpoint| wanted.is_met_by(endpoint))
     }
 
+    /// The index of the ready task on this node, of those that are meant, to which the fewest connections lead.
+    pub(super) fn least_busy_here(&self, wanted: &Wanted) -> Option<u32> {
+        let ready = self.ready(wanted).into_iter();
+        let here = ready.filter(|place| place.node == self.shared.me);
+        here.min_by_key(|place| self.open_to(place.endpoint.key()))
+            .map(|place| place.endpoint.task.index)
+    }
+
     /// All ready tasks that can be reached and are so.
     pub(crate) fn places(&self, is_wanted: impl Fn(&Endpoint) -> bool) -> Vec<Place> {
         let here = self.shared.here.ready();

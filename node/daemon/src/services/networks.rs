@@ -74,6 +74,23 @@ impl Resolvers for Networks {
         }
         .boxed()
     }
+
+    fn has_remote_replica<'a>(
+        &'a self,
+        network: &'a str,
+        name: &'a str,
+        index: u32,
+    ) -> BoxFuture<'a, bool> {
+        async move {
+            let is_served = self.state.lock().await.served.contains_key(network);
+            let directory = self.proxies.directory();
+            let is_remote_replica =
+                |place: &Place| place.node != directory.me() && place.endpoint.task.index != index;
+            let ready = directory.ready(&alias(network, name, None));
+            is_served && ready.iter().any(is_remote_replica)
+        }
+        .boxed()
+    }
 }
 
 impl Networks {
@@ -200,7 +217,13 @@ impl Names for NamesOf {
         let directory = self.networks.proxies.directory();
         directory.settle().await;
         for served in self.networks.meant(&self.network).await {
-            for wanted in meanings(name, &served.network.name) {
+            let network = &served.network.name;
+            // As the engine answers for the containers whose aliases it has.
+            let local = (kind == RecordType::A)
+                .then(|| directory.least_busy_here(&alias(network, name, None)))
+                .flatten()
+                .map(|index| alias(network, name, Some(index)));
+            for wanted in local.into_iter().chain(meanings(name, network)) {
                 let Some(address) = served.segment.address(&wanted).await else {
                     continue;
                 };
@@ -215,15 +238,20 @@ impl Names for NamesOf {
     }
 }
 
-/// What a name may mean in a network: a service, or one of its tasks.
-fn meanings(name: &str, network: &str) -> Vec<Wanted> {
-    let wanted = |name: &str, index| Wanted {
+/// The containers that have a name in a network, or one of them.
+fn alias(network: &str, name: &str, index: Option<u32>) -> Wanted {
+    Wanted {
         service: Service::Alias {
             network: network.to_owned(),
             name: name.to_owned(),
         },
         index,
-    };
+    }
+}
+
+/// What a name may mean in a network: a service, or one of its tasks.
+fn meanings(name: &str, network: &str) -> Vec<Wanted> {
+    let wanted = |name: &str, index| alias(network, name, index);
     let (_, name) = strip_port(name);
     let mut meanings = vec![wanted(name, None)];
     if let Some(bare) = name.strip_suffix(ZONE) {

@@ -42,6 +42,16 @@ impl SharedNetwork {
 pub trait Resolvers: Send + Sync + Debug {
     /// Whom a container in these networks is to ask, in order; none leaves that to the engine.
     fn of(&self, networks: Vec<SharedNetwork>) -> BoxFuture<'_, Vec<IpAddr>>;
+
+    /// Whether these resolvers lead `name` to another node, where a replica other than the one with `index` is ready.
+    fn has_remote_replica<'a>(
+        &'a self,
+        _network: &'a str,
+        _name: &'a str,
+        _index: u32,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(std::future::ready(false))
+    }
 }
 
 impl Containers {
@@ -79,11 +89,78 @@ pub(super) async fn ensure(
     }
 }
 
+/// A container as the engine is to know it: without the aliases that lead to its ready replicas on other nodes.
+///
+/// An engine answers for an alias from the moment that it begins to start a container, and asks no resolver then. Clients
+/// on this node would turn from ready replicas to one that has no network yet, or does not listen.
+pub(super) async fn without_served_aliases(
+    resolvers: Option<&dyn Resolvers>,
+    container: &Container,
+    index: u32,
+) -> Container {
+    let mut container = container.clone();
+    let Some(resolvers) = resolvers else {
+        return container;
+    };
+    let options = &container.runtime.options;
+    for (network, aliases) in &mut container.runtime.networks {
+        // Clients in these may have no resolver but the engine.
+        if options.external_networks.contains(network)
+            || options.internal_networks.contains(network)
+        {
+            continue;
+        }
+        for alias in std::mem::take(aliases) {
+            if !resolvers.has_remote_replica(network, &alias, index).await {
+                aliases.push(alias);
+            }
+        }
+    }
+    container
+}
+
 #[cfg(test)]
 mod tests {
     use bollard::models::{Ipam, IpamConfig};
 
     use super::*;
+
+    /// Replica 0 of `web` is ready on another node, in any network.
+    #[derive(Debug)]
+    struct RemoteWeb;
+
+    impl Resolvers for RemoteWeb {
+        fn of(&self, _: Vec<SharedNetwork>) -> BoxFuture<'_, Vec<IpAddr>> {
+            Box::pin(std::future::ready(Vec::new()))
+        }
+
+        fn has_remote_replica<'a>(
+            &'a self,
+            _: &'a str,
+            name: &'a str,
+            index: u32,
+        ) -> BoxFuture<'a, bool> {
+            Box::pin(std::future::ready(name == "web" && index != 0))
+        }
+    }
+
+    #[tokio::test]
+    async fn the_engine_gets_no_alias_that_leads_to_a_ready_replica_on_another_node() {
+        let mut container = Container::default();
+        let runtime = &mut container.runtime;
+        for network in ["shop", "closed", "proxy"] {
+            let aliases = vec!["web".to_owned(), "www".to_owned()];
+            runtime.networks.insert(network.into(), aliases);
+        }
+        runtime.options.internal_networks.insert("closed".into());
+        runtime.options.external_networks.insert("proxy".into());
+        let mut expected = container.clone();
+        let networks = &mut expected.runtime.networks;
+        networks.insert("shop".into(), vec!["www".to_owned()]);
+        let known = async |index| without_served_aliases(Some(&RemoteWeb), &container, index).await;
+        assert_eq!(known(1).await, expected);
+        assert_eq!(known(0).await, container);
+    }
 
     #[test]
     fn a_network_is_known_by_the_address_that_its_node_has_there() {

@@ -214,6 +214,8 @@ impl Worker {
     ) -> Result<(), Trouble> {
         let shared = Arc::clone(&self.shared);
         let _turn = shared.starts.acquire().await;
+        let (resolver, index) = (shared.resolvers.get().map(Arc::as_ref), self.key.0.index);
+        let container = &resolvers::without_served_aliases(resolver, container, index).await;
         let (mut body, cannot) = create::body(launch, container, shared.whose(), engine.can);
         for what in cannot {
             shared

@@ -1,17 +1,19 @@
 //! Containers of one compose file that find one another by name, each on a machine with an engine of its own.
 
+use std::collections::BTreeSet;
+
 use starling::wires::Wires;
 
 use super::own::OwnEngine;
 use crate::apart::wires;
 use crate::world::{SOON, Said, World, until};
 
-/// The machines. The last one is killed.
+/// The machines. The first has the data; one of the others is killed.
 const MACHINES: usize = 3;
 /// How long a client may be without an answer when a machine is killed.
 const MOST: f64 = 2.0;
 
-/// Each service asks the next one by its name.
+/// Each service asks the next one by its name. `web` takes longer to start than a client may wait.
 const STACK: &str = r#"
 services:
   db:
@@ -28,7 +30,7 @@ services:
     restart: always
   web:
     image: starling-e2e-own:1
-    command: nc -ll -p 80 -e nc cache.internal 6379
+    command: ["sh", "-c", "sleep 3; exec nc -ll -p 80 -e nc cache.internal 6379"]
     depends_on: [cache]
     deploy: { replicas: 2 }
     restart: always
@@ -80,6 +82,28 @@ pub(super) async fn apply(world: &World, text: &str) -> Said {
     world.cli(1, &args).await
 }
 
+/// Waits until each service has all of its tasks ready, on nodes of their own. Returns the names of those with `web`.
+pub(super) async fn whole(world: &World) -> BTreeSet<String> {
+    until("the stack is whole", SOON, async || {
+        let services = world.cli(0, &["services", "--json"]).await.json();
+        let nodes = |name: &str| -> BTreeSet<String> {
+            let items = services["items"].as_array().unwrap().iter();
+            items
+                .filter(|service| service["name"] == name)
+                .flat_map(|service| service["endpoints"].as_array().unwrap())
+                .map(|endpoint| endpoint["node"]["name"].as_str().unwrap().to_owned())
+                .collect()
+        };
+        let is_whole = [("db", 1), ("cache", 2), ("web", 2)]
+            .iter()
+            .all(|(name, count)| nodes(name).len() == *count);
+        is_whole
+            .then(|| nodes("web"))
+            .ok_or_else(|| format!("{services}"))
+    })
+    .await
+}
+
 #[tokio::test]
 async fn a_stack_finds_itself_by_name_and_outlives_a_machine() {
     let Some(wires) = wires(MACHINES) else { return };
@@ -89,8 +113,13 @@ async fn a_stack_finds_itself_by_name_and_outlives_a_machine() {
     let said = apply(&world, STACK).await;
     assert!(!said.err.contains("on the same node only"), "{said:?}");
     said.ok();
+    let with_web = whole(&world).await;
+    let has_web = |at: &usize| with_web.contains(&format!("node-{at}"));
+    let victim = (1..MACHINES).find(has_web).unwrap();
+    // The client is where the lost replica will start again.
+    let spare = (0..MACHINES).find(|at| !has_web(at)).unwrap();
     let client = format!(
-        "{{\"name\": \"client\", \"image\": \"starling-e2e-own:1\", \"constraints\": [\"name=node-0\"], \
+        "{{\"name\": \"client\", \"image\": \"starling-e2e-own:1\", \"constraints\": [\"name=node-{spare}\"], \
          \"networks\": {{\"shop_default\": []}}, \"command\": [\"sh\", \"-c\", {}]}}",
         serde_json::to_string(CLIENT).unwrap()
     );
@@ -108,38 +137,29 @@ async fn a_stack_finds_itself_by_name_and_outlives_a_machine() {
         let good = answers.iter().filter(|(_, answer)| answer == "42");
         good.map(|(at, _)| *at).collect::<Vec<f64>>()
     };
-    until("it answers", SOON, async || {
-        let answers = answers(&world).await;
-        (good(&answers).len() > 20)
-            .then_some(())
-            .ok_or_else(|| format!("{answers:?}"))
-    })
-    .await;
-    // Its replicas are on different machines, and so each asks some that are not on its own.
-    let services = world.cli(0, &["services", "--json"]).await.json();
-    let web = services["items"].as_array().unwrap().iter();
-    let web = web
-        .clone()
-        .find(|service| service["name"] == "web")
-        .unwrap();
-    let nodes = web["endpoints"].as_array().unwrap().iter();
-    let nodes: Vec<_> = nodes
-        .map(|endpoint| endpoint["node"]["name"].clone())
-        .collect();
-    assert!(nodes.len() == 2 && nodes[0] != nodes[1], "{services:#}");
-    let victim = (1..MACHINES).find(|at| nodes.contains(&format!("node-{at}").into()));
-    let victim = victim.unwrap();
+    let answered_again = async |world: &World| {
+        let before = good(&answers(world).await).len();
+        until("it answers", SOON, async || {
+            let answers = answers(world).await;
+            (good(&answers).len() > before + 20)
+                .then_some(())
+                .ok_or_else(|| format!("{answers:?}"))
+        })
+        .await;
+    };
+    answered_again(&world).await;
     let before = answers(&world).await.len();
     world.fleet.kill(victim, false);
     engines[victim].lose_containers();
-    until("it answers again", SOON, async || {
-        let answers = answers(&world).await;
-        let since = good(&answers[before.min(answers.len())..]).len();
-        (since > 100)
+    until("the replica is ready beside the client", SOON, async || {
+        let with_web = whole(&world).await;
+        let is_there = with_web.contains(&format!("node-{spare}"));
+        is_there
             .then_some(())
-            .ok_or_else(|| format!("{since}"))
+            .ok_or_else(|| format!("{with_web:?}"))
     })
     .await;
+    answered_again(&world).await;
     let answers = answers(&world).await;
     let good = good(&answers[before - 1..]);
     let longest = good
@@ -152,5 +172,17 @@ async fn a_stack_finds_itself_by_name_and_outlives_a_machine() {
         "{longest} s without an answer: {:?}",
         &answers[before - 1..]
     );
+    // The name leads to the replica on the client's node again, though the engine does not know it by that name.
+    let look_up = async |name: &str| {
+        let script = format!("nslookup -type=a {name} | grep Address | tail -n 1");
+        let args = ["exec", &client, "--", "sh", "-c", &script];
+        world.cli(0, &args).await.ok()
+    };
+    let by_index = [
+        look_up("0.web.internal").await,
+        look_up("1.web.internal").await,
+    ];
+    assert_ne!(by_index[0], by_index[1]);
+    assert!(by_index.contains(&look_up("web").await), "{by_index:?}");
     world.end().await;
 }

@@ -1,9 +1,8 @@
 //! A compose file whose services are spread over machines, as a visitor's browser sees it while these fail.
 
-use super::names::{apply, machines};
+use super::names::{apply, machines, whole};
 use crate::apart::wires;
 use crate::browser::Browser;
-use crate::world::{SOON, World, until};
 
 /// The machines of the cluster. The first has the data, and is the one that the visitor speaks to, from one more machine.
 const MACHINES: usize = 4;
@@ -62,27 +61,6 @@ services:
 volumes:
   value:
 "#;
-
-/// Waits until each service has all of its tasks ready, on nodes of their own.
-async fn whole(world: &World) {
-    until("the stack is whole", SOON, async || {
-        let services = world.cli(0, &["services", "--json"]).await.json();
-        let nodes = |name: &str| {
-            let mut items = services["items"].as_array().unwrap().iter();
-            let found = items.find(|service| service["name"] == name);
-            let endpoints = found.map_or(Vec::new(), |service| {
-                service["endpoints"].as_array().unwrap().clone()
-            });
-            let nodes = endpoints.iter().map(|it| it["node"]["name"].to_string());
-            nodes.collect::<std::collections::BTreeSet<String>>().len()
-        };
-        let is_whole = [("db", 1), ("cache", 2), ("web", 2)]
-            .iter()
-            .all(|(name, count)| nodes(name) == *count);
-        is_whole.then_some(()).ok_or_else(|| format!("{services}"))
-    })
-    .await;
-}
 
 /// A browser on a machine of its own, for which the published name leads to the first of the cluster's.
 fn browser(wires: &starling::wires::Wires) -> Browser {
