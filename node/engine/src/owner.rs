@@ -71,6 +71,7 @@ use tombstones::Tombstones;
 use unreachable::Losses;
 use updates::Updates;
 pub(crate) use volumes::for_so_long;
+use waitlists::Waitlists;
 
 use duplicates::DuplicateCopy;
 use submit::Submit;
@@ -124,7 +125,7 @@ pub(crate) struct Owner {
     /// Tasks that are to be placed.
     queue: Queue,
     /// Nodes whose waitlists this node is on.
-    waitlists: BTreeSet<NodeId>,
+    waitlists: Waitlists,
     /// Searches for places, each of which becomes the round of the same number.
     searches: BTreeMap<u64, Search>,
     rounds: BTreeMap<u64, Round>,
@@ -198,7 +199,7 @@ impl Default for Owner {
         Self {
             jobs: BTreeMap::new(),
             queue: Queue::default(),
-            waitlists: BTreeSet::new(),
+            waitlists: Waitlists::default(),
             searches: BTreeMap::new(),
             rounds: BTreeMap::new(),
             claims: PendingClaims::default(),

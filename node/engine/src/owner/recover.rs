@@ -101,6 +101,7 @@ impl Owner {
     pub(crate) fn node_alive(&mut self, node: NodeId, ctx: &mut Ctx<'_>) {
         self.unresolved.remove(&node);
         self.absent.remove(&node);
+        self.waitlists.remove(&node);
         self.partitions.back(node, ctx.now);
         self.audit(node, ctx);
         self.retry_volumes_of(node, ctx);

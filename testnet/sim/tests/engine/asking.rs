@@ -130,3 +130,34 @@ fn a_batch_asks_nobody_twice_before_it_has_asked_all() {
         assert!(fresh == asked.len() || fresh >= 59, "seed {seed}");
     }
 }
+
+/// A job that waits looks for room every few seconds, and comes to the same hosts each time.
+#[test]
+fn a_waitlist_is_joined_once_and_again_only_when_the_request_may_have_been_lost() {
+    let mut world = World::new(1, Options::new(3));
+    assert!(world.run_until(20 * SECOND, World::is_formed));
+    let nodes = world.nodes();
+    let whole_machines = || JobSpec {
+        count: 3,
+        need: Resources {
+            cpu: 4_000,
+            ..Resources::default()
+        },
+        ..spec()
+    };
+    world.submit(nodes[0], whole_machines()).unwrap();
+    world.run_for(SECOND);
+    let asked = Rc::new(RefCell::new(Vec::new()));
+    let all = Rc::clone(&asked);
+    world.loses = Some(Box::new(move |_, to, message| {
+        let joins = matches!(message, Message::Jobs(JobMessage::Wait { .. }));
+        all.borrow_mut().extend(joins.then_some(to));
+        joins
+    }));
+    world.submit(nodes[0], whole_machines()).unwrap();
+    let times = |host| asked.borrow().iter().filter(|to| **to == host).count();
+    world.run_for(29 * SECOND);
+    assert_eq!([times(nodes[1]), times(nodes[2])], [1, 1]);
+    world.run_for(20 * SECOND);
+    assert_eq!([times(nodes[1]), times(nodes[2])], [2, 2]);
+}

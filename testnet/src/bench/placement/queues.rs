@@ -13,6 +13,12 @@ pub(super) const fn column(measure: &'static str, head: &'static str) -> Column 
     Column { measure, head }
 }
 
+/// On equal machines a task asks three times at most; joining a waitlist counts.
+fn few_questions(setting: &str) -> Aim {
+    let asked = cell(setting, STARLING, "live_per_task");
+    Aim::alone(asked, Bound::AtMost(3.0))
+}
+
 /// Single-core machines with exponential tasks of mean `service` seconds, one a job, at random homes;
 /// gossip each second, as deployed. `warmup`, `length` and `cooldown` are seconds.
 pub(super) fn single(
@@ -77,7 +83,7 @@ pub(super) fn single_servers(quick: bool) -> Result<Row, String> {
             aims.push(Aim::alone(ours(RESPONSE), Bound::AtMost(3.1)));
         }
         aims.push(Aim::over(ours(RESPONSE), random, Bound::AtMost(1.0)));
-        aims.push(Aim::alone(ours("live_per_task"), Bound::AtMost(3.0)));
+        aims.push(few_questions(&name));
     }
     Ok(Row {
         name: "M/M/1",
@@ -142,6 +148,7 @@ cooldown = "0.3s"
         let of = |policy| cell(name.as_str(), policy, "job_response_mean");
         let late = of("sparrow-late");
         aims.push(Aim::over(of(STARLING), late, Bound::AtMost(1.05)));
+        aims.push(few_questions(&name));
     }
     Ok(Row {
         name: "Sparrow",
@@ -201,6 +208,7 @@ drain = "300s"
             for rival in ["sparrow-late", "sparrow-batch"] {
                 aims.push(Aim::over(of(STARLING), of(rival), Bound::AtMost(0.25)));
             }
+            aims.push(few_questions(&name));
         }
     }
     Ok(Row {
@@ -317,8 +325,7 @@ pub(super) fn scale(quick: bool) -> Result<Row, String> {
         let [ours, central] =
             [STARLING, "central"].map(|policy| cell(name.as_str(), policy, RESPONSE));
         aims.push(Aim::over(ours, central, Bound::AtMost(1.03)));
-        let asked = cell(name.as_str(), STARLING, "live_per_task");
-        aims.push(Aim::alone(asked, Bound::AtMost(3.0)));
+        aims.push(few_questions(&name));
         if *nodes == 100 {
             continue;
         }
