@@ -110,8 +110,10 @@ impl Networks {
             state.served.retain(|name, _| names.contains(name));
             state.beside.retain(|name, _| names.contains(name));
             drop(state);
-            for network in networks {
-                self.serve(&network).await;
+            for list in executors.containers().network_lists() {
+                let named = |name| networks.iter().find(|network| network.name == name);
+                let of_container = list.into_iter().filter_map(named).cloned();
+                self.serve_all(of_container.collect()).await;
             }
             sleep(LOOK).await;
         }

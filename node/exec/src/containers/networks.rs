@@ -149,13 +149,16 @@ async fn inspect(
     Ok(SharedNetwork::new(network, found))
 }
 
+/// The networks of each container of this node that has not ended.
+pub(super) fn lists_in_use(shared: &Shared) -> BTreeSet<Vec<String>> {
+    let book = lock(&shared.book);
+    let lines = book.values().filter(|line| line.ended.is_none());
+    lines.map(|line| line.networks.clone()).collect()
+}
+
 /// The networks that containers of this node are in.
 pub(super) async fn in_use(shared: &Shared, engine: &Engine) -> Vec<SharedNetwork> {
-    let names: BTreeSet<String> = {
-        let book = lock(&shared.book);
-        let lines = book.values().filter(|line| line.ended.is_none());
-        lines.flat_map(|line| line.networks.clone()).collect()
-    };
+    let names: BTreeSet<String> = lists_in_use(shared).into_iter().flatten().collect();
     let mut found = Vec::new();
     for name in names {
         let full = full_name(&name, &shared.node);

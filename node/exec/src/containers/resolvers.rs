@@ -1,5 +1,6 @@
 //! By whom containers are told where others are: the engine knows those of its own node, and asks for the rest.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -68,6 +69,11 @@ impl Containers {
             Some(engine) => networks::in_use(&self.shared, &engine).await,
             None => Vec::new(),
         }
+    }
+
+    /// The names of the networks of each container of this node, in the order that [`Resolvers::of`] had them in.
+    pub fn network_lists(&self) -> BTreeSet<Vec<String>> {
+        networks::lists_in_use(&self.shared)
     }
 }
 

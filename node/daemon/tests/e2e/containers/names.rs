@@ -186,3 +186,49 @@ async fn a_stack_finds_itself_by_name_and_outlives_a_machine() {
     assert!(by_index.contains(&look_up("web").await), "{by_index:?}");
     world.end().await;
 }
+
+#[tokio::test]
+async fn a_container_finds_names_of_its_second_network_after_its_daemon_was_upgraded() {
+    let Some(wires) = wires(2) else { return };
+    let Some((mut world, _engines)) = machines(&wires, 2, &[]).await else {
+        return;
+    };
+    let stack = r#"
+services:
+  api:
+    image: starling-e2e-own:1
+    command: nc -ll -p 80 -e echo 42
+    networks: [front]
+    deploy: { placement: { constraints: ["node.hostname == node-1"] } }
+  client:
+    image: starling-e2e-own:1
+    command: sleep 600
+    stop_grace_period: 0s
+    networks: [back, front]
+    deploy: { placement: { constraints: ["node.hostname == node-0"] } }
+networks: { back: {}, front: {} }
+"#;
+    apply(&world, stack).await.ok();
+    let is_answered = async |world: &World| {
+        until("it is answered", SOON, async || {
+            let ask = [
+                "exec",
+                "client",
+                "--",
+                "sh",
+                "-c",
+                "timeout 2 nc api 80 </dev/null",
+            ];
+            let said = world.cli(0, &ask).await;
+            (said.out == "42\n")
+                .then_some(())
+                .ok_or_else(|| format!("{said:?}"))
+        })
+        .await;
+    };
+    is_answered(&world).await;
+    world.fleet.hang_up(0).await.unwrap();
+    world.boot(0).await;
+    is_answered(&world).await;
+    world.end().await;
+}
