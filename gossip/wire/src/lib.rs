@@ -40,8 +40,9 @@ pub mod volumes;
 /// ([`VolumeHome`]) and jobs with a [`Schedule`]. Version 3 has jobs that take the place of others ([`Update`]).
 /// Version 4 has jobs that wait for others ([`After`]), nodes that tell what their clocks show, and copies of volumes
 /// ([`VolumeCopy`]). Version 5 has members that choose their scouts ([`jobs::JobMessage::LeaveGroup`]), and version 6
-/// scouts that turn members away ([`jobs::JobMessage::GroupFull`]).
-pub const PROTOCOL: u32 = 6;
+/// scouts that turn members away ([`jobs::JobMessage::GroupFull`]). Version 7 has groups of volumes, and
+/// services that move off a draining node before they stop.
+pub const PROTOCOL: u32 = 7;
 
 pub use after::{After, Condition};
 pub use codec::{CodecError, MAX_FRAME, Message, decode, decode_frame, encode, encode_frame};

@@ -28,3 +28,8 @@ pub(crate) const fn knows_v5(fixed: &NodeStatic) -> bool {
 pub(crate) const fn knows_v6(fixed: &NodeStatic) -> bool {
     fixed.protocol >= 6
 }
+
+/// Whether a node supports version 7: groups of volumes, and services that move off a draining node before they stop.
+pub(crate) const fn knows_v7(fixed: &NodeStatic) -> bool {
+    fixed.protocol >= 7
+}
