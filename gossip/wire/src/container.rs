@@ -2,12 +2,14 @@
 
 // The value alone; what opens sockets is not in `core`.
 use core::net::Ipv4Addr;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
 use crate::health::HealthCheck;
+use crate::image::ResolvedImage;
 use crate::job::SpecError;
 use crate::newer::extensible;
 use crate::runtime::Runtime;
@@ -50,6 +52,9 @@ pub struct Container {
     /// is not known. Whoever takes the job finds that out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub processors: Vec<String>,
+    /// The images that `image` named when this version of the job was submitted.
+    #[serde(skip_serializing_if = "ResolvedImage::is_empty")]
+    pub resolved: ResolvedImage,
     /// Replaces the image's entry point; none keeps it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub entrypoint: Option<Vec<String>>,
@@ -195,11 +200,35 @@ impl Container {
         self.runtime.check()
     }
 
+    /// Whether the job or its image declares a volume without a name.
+    pub fn has_anonymous_volumes(&self) -> bool {
+        self.resolved.anonymous_volumes || !self.runtime.options.own_volumes.is_empty()
+    }
+
+    /// The paths that get a volume without a name: those that the image declares or the job lists, unless something
+    /// else is mounted there.
+    pub fn anonymous_volumes(&self, declared: &[String]) -> BTreeSet<String> {
+        let mounts = self.volumes.iter().map(|volume| volume.target.as_str());
+        let tmpfs = self.runtime.tmpfs.iter();
+        let tmpfs = tmpfs.filter_map(|text| text.split(':').next());
+        let mounted: BTreeSet<String> = mounts.chain(tmpfs).map(clean_path).collect();
+        let listed = declared.iter().chain(&self.runtime.options.own_volumes);
+        let paths = listed.filter(|path| path.starts_with('/'));
+        let paths = paths.map(|path| clean_path(path));
+        paths.filter(|path| !mounted.contains(path)).collect()
+    }
+
     /// What people call the image: without registry, folder and digest.
     pub(crate) fn short_image(&self) -> &str {
         let name = self.image.split('@').next().unwrap_or_default();
         name.rsplit('/').next().unwrap_or(name)
     }
+}
+
+/// Removes repeated and trailing slashes from an absolute path.
+fn clean_path(path: &str) -> String {
+    let parts = path.split('/').filter(|part| !["", "."].contains(part));
+    format!("/{}", parts.collect::<Vec<_>>().join("/"))
 }
 
 /// Checks that `image` names an image, by tag or digest or neither.

@@ -538,6 +538,32 @@ pub enum JobMessage {
     /// My group is full, and you are not in it: tell and ask other scouts.
     #[serde(rename = "gf")]
     GroupFull,
+    /// Asks for the active runs of a scheduled job, including those of its earlier versions.
+    #[serde(rename = "rf")]
+    FindRuns {
+        /// The scheduled job.
+        #[serde(rename = "j")]
+        job: JobId,
+        /// Its project; empty if it has none.
+        #[serde(rename = "p", default, skip_serializing_if = "String::is_empty")]
+        project: String,
+        /// Its name.
+        #[serde(rename = "n")]
+        name: String,
+    },
+    /// The answer to [`JobMessage::FindRuns`].
+    #[serde(rename = "ra")]
+    ActiveRuns {
+        /// The scheduled job.
+        #[serde(rename = "j")]
+        job: JobId,
+        /// Each run, with its node if the schedule starts one run per node.
+        #[serde(rename = "r")]
+        runs: Vec<(JobId, Option<NodeId>)>,
+    },
+    /// Stops a run, because a newer one replaces it.
+    #[serde(rename = "rs")]
+    StopRun(JobId),
 }
 
 /// A node where tasks could run.

@@ -15,6 +15,7 @@ pub mod engine_options;
 pub mod gossip;
 pub mod health;
 pub mod ids;
+mod image;
 pub mod job;
 pub mod jobs;
 pub mod metric;
@@ -51,6 +52,7 @@ pub use content::JobFile;
 pub use engine_options::{DeviceRequest, EngineOptions};
 pub use health::{Health, HealthCheck};
 pub use ids::{Digest, IdError, JobId, NodeId, TaskId};
+pub use image::{ImageId, ResolvedImage};
 pub use job::{Epoch, JobSpec, Outcome, Restart, SpecError};
 pub use metric::Metric;
 pub use observation::{

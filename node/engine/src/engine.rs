@@ -350,11 +350,17 @@ impl Engine {
     fn command(&mut self, now: Time, request: RequestId, command: Command, fx: &mut Effects) {
         let (owner, host, mut ctx) = self.split(now, fx);
         let reply = match command {
-            Command::Submit(_) | Command::Drain { .. } if host.is_leaving() => {
+            Command::Submit(_) | Command::Trigger(_) | Command::Drain { .. }
+                if host.is_leaving() =>
+            {
                 Err(CommandError::Leaving)
             }
             Command::Submit(spec) => match owner.submit(request, *spec, &mut ctx) {
                 // The answer follows when enough owners have it on disk.
+                Ok(()) => return self.load_changed(now, fx),
+                Err(error) => Err(error),
+            },
+            Command::Trigger(job) => match owner.trigger(request, job, &mut ctx) {
                 Ok(()) => return self.load_changed(now, fx),
                 Err(error) => Err(error),
             },

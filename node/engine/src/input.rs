@@ -204,6 +204,9 @@ pub enum Command {
     Stop(Target),
     /// Take an update back that is under way: the earlier job goes on. This node must act for the later one.
     CancelUpdate(JobId),
+    /// Start a run of a scheduled job now; this node must act for the job. The reply names the run, or the first one if
+    /// each node has its own.
+    Trigger(JobId),
     /// Give a service another number of tasks; this node must act for it.
     Scale {
         /// Which job.

@@ -25,6 +25,7 @@ mod reopen;
 mod replication;
 mod reports;
 mod round;
+mod runs;
 mod schedule;
 mod search;
 mod starts;
@@ -66,6 +67,7 @@ use prerequisites::Prerequisites;
 use queue::{Key, Queue};
 use replication::Replicator;
 use round::Round;
+use runs::RunLookups;
 use search::Search;
 use tombstones::Tombstones;
 use unreachable::Losses;
@@ -113,6 +115,8 @@ enum Timer {
     Retention(JobId),
     /// A run of a job may be due.
     Schedule(JobId),
+    /// The lookup of a scheduled job's active runs times out.
+    RunLookup(JobId),
     /// An update may make its next step.
     Update(JobId),
     /// More or fewer tasks of a job may have a place.
@@ -139,6 +143,7 @@ pub(crate) struct Owner {
     halting: BTreeSet<JobId>,
     /// Jobs for which the timer of their schedule is set.
     scheduled: BTreeSet<JobId>,
+    runs: RunLookups,
     updates: Updates,
     /// How it stands with what jobs wait for that are to start after others.
     prerequisites: BTreeMap<JobId, Prerequisites>,
@@ -208,6 +213,7 @@ impl Default for Owner {
             auditing: false,
             halting: BTreeSet::new(),
             scheduled: BTreeSet::new(),
+            runs: RunLookups::default(),
             updates: Updates::default(),
             prerequisites: BTreeMap::new(),
             requests: 0,
@@ -333,6 +339,7 @@ impl Owner {
                 Timer::Absent(node) => self.on_absence_timeout(node, ctx),
                 Timer::Retention(job) => self.on_retention_due(job, ctx),
                 Timer::Schedule(job) => self.on_schedule_due(job, ctx),
+                Timer::RunLookup(job) => self.end_lookup(job, ctx),
                 Timer::Update(job) => self.on_update_due(job, ctx),
                 Timer::Fill(job) => self.fill(job, ctx),
             }
@@ -473,7 +480,7 @@ impl Owner {
             return;
         }
         let is_untold = |job: &Job| job.actor == ctx.me && job.completion.announcer().is_none();
-        if job.is_some_and(is_untold) || self.is_predecessor(id) {
+        if job.is_some_and(is_untold) || self.is_predecessor(id) || self.is_recent_run(id) {
             let again = ctx.now + ctx.config.retention;
             self.timers.insert((again, Timer::Retention(id)));
         } else {

@@ -5,7 +5,7 @@ use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
-use starling_wire::{JobId, RunOf, Schedule, SpecError, StaticHash};
+use starling_wire::{JobId, JobSpec, RunOf, Schedule, SpecError, StaticHash};
 
 /// When a job is run, in seconds since 1970.
 pub struct Times {
@@ -18,6 +18,8 @@ impl Times {
     pub fn of(schedule: &Schedule) -> Result<Self, SpecError> {
         let parser = CronParser::builder();
         let parser = parser.seconds(Seconds::Disallowed).year(Year::Disallowed);
+        // Kubernetes and Quartz write `0/5` for `0-59/5`.
+        let parser = parser.sloppy_ranges(true);
         let pattern = parser.build().parse(&schedule.pattern).map_err(|error| {
             SpecError::new(
                 "schedule",
@@ -37,6 +39,18 @@ impl Times {
         Ok(Self { pattern, zone })
     }
 
+    /// Checks a new schedule. Unlike [`Times::of`] this searches the calendar, to refuse dates such as 30 February.
+    pub fn check(schedule: &Schedule) -> Result<(), SpecError> {
+        if Self::of(schedule)?.after(0).is_some() {
+            return Ok(());
+        }
+        Err(SpecError::new(
+            "schedule",
+            format!("`{}` matches no date", schedule.pattern),
+            "choose a day that the month has; `L` is its last day",
+        ))
+    }
+
     /// The first time after this one, if there is any.
     pub fn after(&self, second: u64) -> Option<u64> {
         let next = self
@@ -53,10 +67,14 @@ impl Times {
         second_of(&last.ok()?)
     }
 
-    /// A time in words that can be a part of a name.
+    /// A time as part of a run's name. Only triggered runs have seconds.
     pub(crate) fn stamp(&self, second: u64) -> String {
+        let format = match second % 60 {
+            0 => "%Y%m%d-%H%M",
+            _ => "%Y%m%d-%H%M%S",
+        };
         let at = self.zoned(second);
-        at.map(|at| at.strftime("%Y%m%d-%H%M").to_string())
+        at.map(|at| at.strftime(format).to_string())
             .unwrap_or_default()
     }
 
@@ -68,6 +86,37 @@ impl Times {
 
 fn second_of(at: &ZonedDateTime) -> Option<u64> {
     u64::try_from(at.timestamp().as_second()).ok()
+}
+
+/// Whether a pattern has a step without a range, such as `0/5`. Nodes before protocol version 7 cannot parse that.
+pub(crate) fn has_open_step(schedule: &Schedule) -> bool {
+    let items = schedule.pattern.split([' ', ',']);
+    let mut steps = items.filter_map(|item| item.split_once('/'));
+    steps.any(|(range, _)| !range.contains(['*', '?', '-']))
+}
+
+/// The name of a run: `NAME-DATE-TIME`, followed by `@NODE` if each node has its own run.
+pub(crate) fn run_name(schedule: &str, stamp: &str, host: Option<&str>) -> String {
+    let name = match schedule {
+        "" => stamp.to_owned(),
+        name => format!("{name}-{stamp}"),
+    };
+    match host {
+        Some(host) => format!("{name}@{host}"),
+        None => name,
+    }
+}
+
+/// The name of the scheduled job that started a run, whose record may have expired. Empty if it had no name, or if
+/// `run` is not a run.
+pub fn schedule_name(run: &JobSpec) -> &str {
+    let name = match run.run_of {
+        None => None,
+        Some(RunOf { node: None, .. }) => Some(run.name.as_str()),
+        Some(_) => run.name.rsplit_once('@').map(|(name, _)| name),
+    };
+    let name = name.and_then(|name| name.rsplitn(3, '-').nth(2));
+    name.unwrap_or_default()
 }
 
 /// The identity of a run: whoever starts it gives it the same.
@@ -90,11 +139,54 @@ mod tests {
     use starling_wire::NodeId;
 
     fn times(pattern: &str, time_zone: &str) -> Result<Times, SpecError> {
-        Times::of(&Schedule {
+        Times::of(&schedule(pattern, time_zone))
+    }
+
+    fn schedule(pattern: &str, time_zone: &str) -> Schedule {
+        Schedule {
             pattern: pattern.into(),
             time_zone: time_zone.into(),
             ..Schedule::default()
-        })
+        }
+    }
+
+    #[test]
+    fn a_step_may_start_at_a_single_value() {
+        let every_five = times("2/5 * * * *", "UTC").unwrap();
+        assert_eq!(every_five.after(0), Some(120));
+        assert_eq!(every_five.after(120), Some(420));
+        assert!(has_open_step(&schedule("0 1,2/5 * * *", "UTC")));
+        assert!(!has_open_step(&schedule("*/5 0-12/2 1 * *", "UTC")));
+    }
+
+    #[test]
+    fn a_date_that_does_not_exist_is_refused() {
+        let check = |pattern| Times::check(&schedule(pattern, "Europe/Berlin"));
+        for pattern in ["0 0 30 2 *", "0 0 31 4,6 *"] {
+            assert_eq!(check(pattern).unwrap_err().field, "schedule");
+        }
+        for pattern in ["0 0 29 2 *", "0 0 30 2 MON", "0 0 L 2 *"] {
+            assert_eq!(check(pattern), Ok(()), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn the_name_of_a_run_contains_that_of_its_schedule() {
+        let utc = times("@daily", "UTC").unwrap();
+        for name in ["", "backup", "db-dump-1", "agent@nas"] {
+            for (planned, host) in [(60, None), (61, None), (60, Some("nas-1"))] {
+                let run = JobSpec {
+                    name: run_name(name, &utc.stamp(planned), host),
+                    run_of: Some(RunOf {
+                        job: JobId(1),
+                        planned,
+                        node: host.map(|_| NodeId([1; 32])),
+                    }),
+                    ..JobSpec::default()
+                };
+                assert_eq!(schedule_name(&run), name, "{}", run.name);
+            }
+        }
     }
 
     fn second(text: &str) -> u64 {

@@ -90,6 +90,9 @@ impl Engine {
             | JobMessage::Places { .. } => {
                 owner.message(from, message, &mut ctx);
             }
+            JobMessage::FindRuns { .. }
+            | JobMessage::ActiveRuns { .. }
+            | JobMessage::StopRun(_) => owner.run_message(from, message, &mut ctx),
             JobMessage::Find {
                 request,
                 need,

@@ -13,7 +13,8 @@ use super::{Owner, Timer, zones};
 use crate::context::Ctx;
 use crate::invariant::{invariant, violated};
 use crate::job::Job;
-use crate::versions::{knows_v2, knows_v3, knows_v4};
+use crate::schedule::has_open_step;
+use crate::versions::{knows_v2, knows_v3, knows_v4, knows_v7};
 
 impl Owner {
     /// Who holds the record of a job that this node takes, beside it: the same few nodes as long as
@@ -291,6 +292,7 @@ pub(super) fn can_own(spec: &JobSpec, node: &NodeId, ctx: &Ctx<'_>) -> bool {
     (spec.schedule.is_none() || fixed(knows_v2))
         && (spec.replaces.is_none() || fixed(knows_v3))
         && (!needs_v4(spec) || fixed(knows_v4))
+        && (!spec.schedule.as_deref().is_some_and(has_open_step) || fixed(knows_v7))
 }
 
 /// The nodes that may, best first: by rendezvous hashing over this node and theirs, so that a node that

@@ -45,8 +45,9 @@ impl Owner {
         spec.imply_constraints();
         spec.check()?;
         if let Some(schedule) = &spec.schedule {
-            Times::of(schedule)?;
+            Times::check(schedule)?;
         }
+        self.check_not_scheduled(&spec)?;
         let own = self.jobs.values().filter(|job| job.actor == ctx.me);
         if self.jobs.len() >= ctx.config.max_jobs && own.count() >= ctx.config.max_jobs {
             self.retire_oldest(ctx);
@@ -76,14 +77,19 @@ impl Owner {
         owners.extend(others.filter(|node| can_own(&spec, node, ctx)));
         // A stand-in that takes an update is none of the earlier job's owners.
         owners.truncate(MAX_OWNERS);
-        if owners.len() > 1 {
+        let job = Job::new(id, Arc::new(spec), ctx.me, owners, ctx.now);
+        self.take(job, ctx);
+        self.reply_when_stored(request, id, ctx);
+        Ok(())
+    }
+
+    /// Answers a command when a majority of the owners of a new job have stored it.
+    pub(super) fn reply_when_stored(&mut self, request: RequestId, id: JobId, ctx: &Ctx<'_>) {
+        if self.jobs.get(&id).is_some_and(|job| job.owners.len() > 1) {
             self.timers
                 .insert((ctx.now + ctx.config.copy_wait, Timer::Submit(id)));
         }
         self.submits.insert(id, Submit { request, waits: 0 });
-        let job = Job::new(id, Arc::new(spec), ctx.me, owners, ctx.now);
-        self.take(job, ctx);
-        Ok(())
     }
 
     /// Puts a new job on this disk and those of its other owners. Its tasks are placed when it is on this one.
@@ -278,7 +284,7 @@ impl Owner {
 }
 
 /// The most tasks of all jobs of which this node has a record: as many finished ones and copies as open ones.
-const fn most_held_tasks(ctx: &Ctx<'_>) -> usize {
+pub(super) const fn most_held_tasks(ctx: &Ctx<'_>) -> usize {
     ctx.config.max_tasks.saturating_mul(2)
 }
 

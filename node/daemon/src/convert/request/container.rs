@@ -3,7 +3,7 @@
 use std::mem::take;
 
 use starling_api::{ApiError, HealthRequest, JobRequest, PullPolicy};
-use starling_wire::{Container, HealthCheck, Pull, Runtime};
+use starling_wire::{Container, HealthCheck, Pull, ResolvedImage, Runtime};
 
 use super::{engine, from_spec_error, health, ports};
 
@@ -21,6 +21,7 @@ pub(super) fn from_request(request: &mut JobRequest) -> Result<Option<Box<Contai
             Some(PullPolicy::Always) => Pull::Always,
         },
         processors: Vec::new(),
+        resolved: ResolvedImage::default(),
         entrypoint: request.entrypoint.take(),
         read_only: request.read_only.unwrap_or_default(),
         pids: request.pids,

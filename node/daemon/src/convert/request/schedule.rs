@@ -40,7 +40,7 @@ pub(super) fn from_request(request: &JobRequest) -> Result<Option<Box<Schedule>>
             .map_or(Ok(DEFAULT_LATE_MS), |late| late.long_millis("late"))?,
         each_node: request.on == Some(RunsOn::EachNode),
     };
-    Times::of(&schedule).map_err(from_spec_error)?;
+    Times::check(&schedule).map_err(from_spec_error)?;
     Ok(Some(Box::new(schedule)))
 }
 

@@ -1,0 +1,75 @@
+//! The images that a version of a job runs. A tag can name another image at any time, and on each node.
+
+use serde::{Deserialize, Serialize};
+
+/// The result of looking an image name up in the cluster. The node that accepts the job fills it in.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ResolvedImage {
+    /// One image per CPU architecture. A node with another architecture looks the name up when it starts a task.
+    #[serde(rename = "i", skip_serializing_if = "Vec::is_empty")]
+    pub ids: Vec<ImageId>,
+    /// Whether the image, or that of the previous version, declares a volume at a path where the job mounts nothing.
+    #[serde(rename = "v", skip_serializing_if = "std::ops::Not::not")]
+    pub anonymous_volumes: bool,
+}
+
+impl ResolvedImage {
+    /// Whether nothing is known about the image.
+    pub const fn is_empty(&self) -> bool {
+        self.ids.is_empty() && !self.anonymous_volumes
+    }
+}
+
+/// One image, whichever tags it has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ImageId {
+    /// The CPU architecture as images name it, for example `amd64`.
+    #[serde(rename = "a")]
+    pub arch: String,
+    /// The image ID in the container engine of `node`.
+    #[serde(rename = "i")]
+    pub id: String,
+    /// Hash of the layers and the configuration. Engines with different image stores give one image different IDs,
+    /// but the same fingerprint.
+    #[serde(rename = "f")]
+    pub fingerprint: String,
+    /// `NAME@sha256:DIGEST` in a registry; empty if no registry is known to have the image.
+    #[serde(rename = "r", skip_serializing_if = "String::is_empty")]
+    pub repo_digest: String,
+    /// ID of the node on which the name was resolved.
+    #[serde(rename = "n")]
+    pub node: String,
+    /// The latest time at which any node had built or tagged an image of this name, in milliseconds since 1970.
+    #[serde(rename = "t")]
+    pub tagged_at_ms: u64,
+}
+
+impl ImageId {
+    /// Whether both are the same image.
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.id == other.id || self.fingerprint == other.fingerprint
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use crate::Container;
+
+    #[test]
+    fn a_declared_volume_is_anonymous_unless_the_job_mounts_something_there() {
+        let mut container = Container {
+            volumes: vec!["data:/db/".parse().unwrap()],
+            ..Container::default()
+        };
+        container.runtime.tmpfs = vec!["/run:size=1m".into()];
+        container.runtime.options.own_volumes = vec!["/cache/".into(), "/logs".into()];
+        let declared = ["/db", "/run", "/logs/", "/db/wal"].map(str::to_owned);
+        let paths = Vec::from_iter(container.anonymous_volumes(&declared));
+        assert_eq!(paths, ["/cache", "/db/wal", "/logs"]);
+    }
+}
