@@ -111,7 +111,7 @@ impl Update {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UpdateProgress {
-    /// How many of its tasks may have a place.
+    /// How many of its tasks may have a place. A job that replaces none sets it once its `after` conditions are met.
     #[serde(rename = "r", skip_serializing_if = "is_zero")]
     pub released: u32,
     /// How many tasks of the earlier job have to give theirs up.

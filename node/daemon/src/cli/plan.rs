@@ -5,7 +5,9 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use starling_api::{Client, JobDetail, JobRequest, JobState, JobSummary, RestartPolicy};
+use starling_api::{
+    Client, JobDetail, JobRequest, JobState, JobSummary, RestartPolicy, UpdateState,
+};
 
 use super::apply::FileArgs;
 use super::connect::Connect;
@@ -100,6 +102,9 @@ pub(super) struct Step {
     /// How it is changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) how: Option<How>,
+    /// State of an unfinished update to the version in the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) update: Option<UpdateState>,
     /// What is asked for where it runs otherwise.
     #[serde(skip)]
     pub(super) before: Option<Box<JobRequest>>,
@@ -197,12 +202,15 @@ impl Plan {
                     fields: Vec::new(),
                     twins: Vec::new(),
                     how: None,
+                    update: None,
                     before: None,
                 });
             }
         }
         let quiet = |step: &Step| {
-            matches!(step.action, Action::Unchanged | Action::Kept) && step.twins.is_empty()
+            matches!(step.action, Action::Unchanged | Action::Kept)
+                && step.twins.is_empty()
+                && step.update != Some(UpdateState::Paused)
         };
         Self {
             changes: !steps.iter().all(quiet),
@@ -226,7 +234,16 @@ impl Plan {
                         None => format!("changed: {}", step.fields.join(", ")),
                     },
                 ),
-                Action::Unchanged => ("=", Tone::Dim, "unchanged".to_owned()),
+                Action::Unchanged => match step.update {
+                    Some(UpdateState::Paused) => (
+                        "!",
+                        Tone::Bad,
+                        "the update to this version is paused; `starling rollback` ends it"
+                            .to_owned(),
+                    ),
+                    Some(_) => ("=", Tone::Dim, "unchanged; update in progress".to_owned()),
+                    None => ("=", Tone::Dim, "unchanged".to_owned()),
+                },
                 Action::Removed => ("-", Tone::Bad, "not in the file: stopped".to_owned()),
                 Action::Kept => (
                     "!",
@@ -292,7 +309,10 @@ fn step(wanted: &WantedJob, there: &[&JobDetail]) -> Step {
         Action::Changed => fields.unwrap_or_default(),
         _ => Vec::new(),
     };
+    let updating =
+        current.filter(|job| action == Action::Unchanged && replaces(&job.summary).is_some());
     Step {
+        update: updating.and_then(|job| Some(job.summary.update.as_ref()?.state)),
         name: wanted.name().to_owned(),
         action,
         job: current
@@ -407,6 +427,26 @@ mod tests {
         assert_eq!(actions(&plan), [Changed, Unchanged, New, Removed]);
         let plan = Plan::of(&[db], &[], &found[1..2], true);
         assert!(!plan.changes && plan.table(PLAIN).ends_with("nothing to do\n"));
+    }
+
+    #[test]
+    fn a_paused_update_is_not_reported_as_nothing_to_do() {
+        let job = wanted("web", "web:2");
+        let plan = |state| {
+            let mut found = there("2", &job, JobState::Active);
+            found.summary.update = Some(starling_api::UpdateView {
+                replaces: "1".into(),
+                state,
+                ready: 0,
+                reason: None,
+            });
+            Plan::of(std::slice::from_ref(&job), &[], &[found], false)
+        };
+        let paused = plan(UpdateState::Paused);
+        assert!(paused.changes && paused.table(PLAIN).contains("is paused"));
+        let running = plan(UpdateState::UnderWay);
+        assert!(!running.changes && running.steps[0].update.is_some());
+        assert_eq!(plan(UpdateState::Complete).steps[0].update, None);
     }
 
     #[test]

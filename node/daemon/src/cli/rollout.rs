@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 use starling_api::{
-    ApiError, Client, ClientError, HealthState, JobDetail, JobRequest, TaskState, TaskView, codes,
+    ApiError, Client, ClientError, HealthState, JobDetail, JobRequest, TaskState, TaskView,
+    UpdateState, codes,
 };
 use starling_wire::{After, Condition};
 use tokio::time::Instant;
@@ -69,7 +70,7 @@ impl Rollout<'_> {
         let mut applied: Vec<Applied> = Vec::new();
         for (at, (one, step)) in wanted.iter().zip(&plan.steps).enumerate() {
             let outcome = match step.action {
-                Action::Unchanged => Ok(kept(step)),
+                Action::Unchanged => self.keep(step).await,
                 _ => self.submit(one, step, &applied).await,
             };
             let done = match outcome {
@@ -95,6 +96,16 @@ impl Rollout<'_> {
             }
         }
         Ok(applied)
+    }
+
+    /// Leaves an unchanged job alone. An unfinished update to it is awaited, and a paused one is an error.
+    async fn keep(&self, step: &Step) -> Result<Applied, CliError> {
+        if let (Some(job), Some(update)) = (&step.job, step.update)
+            && (!self.detach || update == UpdateState::Paused)
+        {
+            updates::follow(self.client, job).await?;
+        }
+        Ok(kept(step))
     }
 
     /// Waits until all holds that a job waits for.
@@ -331,7 +342,7 @@ fn holds(
     job: &JobDetail,
     unchecked_since: &mut Option<Instant>,
 ) -> Result<bool, String> {
-    let mut all = true;
+    let mut satisfied = 0;
     for task in &job.tasks {
         let holds = match condition {
             Condition::Started => has_started(task)?,
@@ -344,20 +355,28 @@ fn holds(
                 if task.state.is_over() {
                     return Err(how(task));
                 }
-                if task.state == TaskState::Running && task.health.is_none() {
+                let has_ready_check = job.spec.ready.is_some();
+                if task.state == TaskState::Running && task.health.is_none() && !has_ready_check {
                     let since = *unchecked_since.get_or_insert_with(Instant::now);
                     let off = job.spec.health.as_ref();
                     let off = off.is_some_and(|health| health.test.iter().eq(["NONE"]));
                     if off || since.elapsed() > SAYS_ITS_HEALTH {
-                        return Err("nothing checks it; give it a `healthcheck`".to_owned());
+                        return Err(
+                            "nothing checks it; give it `ready` or a `healthcheck`".to_owned()
+                        );
                     }
                 }
-                task.health == Some(HealthState::Healthy)
+                // As in the cluster, a readiness check takes precedence over a health check.
+                match has_ready_check {
+                    true => task.ready == Some(true),
+                    false => task.health == Some(HealthState::Healthy),
+                }
             }
         };
-        all &= holds;
+        satisfied += usize::from(holds);
     }
-    Ok(all)
+    // A service that was scaled down keeps its surplus tasks as pending.
+    Ok(satisfied >= job.tasks.len().min(job.summary.count as usize))
 }
 
 fn has_started(task: &TaskView) -> Result<bool, String> {
@@ -438,6 +457,21 @@ mod tests {
             &mut Some(long_ago),
         );
         assert!(why.is_err_and(|why| why.contains("healthcheck")));
+    }
+
+    #[test]
+    fn a_readiness_check_decides_whether_a_dependency_is_healthy() {
+        let long_ago = Some(Instant::now() - SAYS_ITS_HEALTH * 2);
+        for health in [None, Some(HealthState::Healthy)] {
+            for ready in [false, true] {
+                let mut detail = job(&[(TaskState::Running, health), (TaskState::Pending, None)]);
+                detail.spec.ready = serde_json::from_str(r#"{"port": 80}"#).ok();
+                detail.summary.count = 1;
+                (detail.tasks[0].ready, detail.tasks[1].ready) = (Some(ready), None);
+                let held = holds(Condition::Healthy, &detail, &mut { long_ago });
+                assert_eq!(held, Ok(ready), "{health:?}");
+            }
+        }
     }
 
     #[test]

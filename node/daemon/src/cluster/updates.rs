@@ -56,14 +56,11 @@ impl NodeService {
                 };
                 let known = self.read(known).await?;
                 let unknown = || ApiError::not_found("job", &job.to_string());
-                let before = match known.ok_or_else(unknown)? {
-                    (Some(before), true) => {
-                        self.command(Command::CancelUpdate(job)).await?;
-                        return Ok(stays(before));
-                    }
-                    (before, _) => before,
-                };
-                self.spec_before(job, before).await?
+                if let (Some(before), true) = known.ok_or_else(unknown)? {
+                    self.command(Command::CancelUpdate(job)).await?;
+                    return Ok(stays(before));
+                }
+                self.spec_before(job).await?
             }
         };
         let wanted = move |engine: &Engine| engine.job(job).map(starling_engine::Job::wanted);
@@ -89,14 +86,22 @@ impl NodeService {
         spec.ok_or_else(|| ApiError::not_found("job", &job.to_string()))
     }
 
-    async fn spec_before(&self, job: JobId, before: Option<JobId>) -> Result<JobSpec, ApiError> {
+    /// The spec of the latest earlier version that differs from `job`. Restarts are skipped.
+    async fn spec_before(&self, job: JobId) -> Result<JobSpec, ApiError> {
         let none = || {
             let text = format!("no earlier version of job {job} is known");
             ApiError::new(codes::NOT_FOUND, text)
                 .with_remedy("`starling apply` with the file as it was brings that back")
         };
-        let before = before.ok_or_else(none)?;
-        self.spec_of(before).await.map_err(|_| none())
+        let earlier = move |engine: &Engine| {
+            let current = engine.job(job)?;
+            let versions =
+                std::iter::successors(Some(current), |job| engine.job(job.spec.replaces?));
+            let mut versions = versions.take(engine.jobs().count());
+            let differing = versions.find(|version| !current.is_same_version(version))?;
+            Some((*differing.spec).clone())
+        };
+        self.read(earlier).await?.ok_or_else(none)
     }
 }
 

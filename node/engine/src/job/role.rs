@@ -1,6 +1,7 @@
 //! This node's part in leading a job: another owner acts for it, or this one does.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use starling_wire::{NodeId, Time};
@@ -20,8 +21,9 @@ pub(crate) struct Takeover {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leadership {
     takeover: Option<Takeover>,
-    /// Until when at most nothing is placed, since hosts and other owners may still report.
-    paused_until: Option<Time>,
+    /// Placement is paused until the start of this range, so that hosts can report, and at most until its end while
+    /// other owners are awaited.
+    pause: Option<Range<Time>>,
     /// Owners that may know of results which this node has not received yet.
     awaited: BTreeSet<NodeId>,
 }
@@ -41,15 +43,15 @@ pub(crate) enum Role {
 impl Role {
     pub(crate) const STANDBY: Self = Self::Standby { successor: None };
 
-    /// Acts from now on. Nothing is placed until `until`, or until these owners have sent what they know.
+    /// Acts from now on. Placement resumes within `pause`, once the `awaited` owners have sent their records.
     pub(crate) const fn acting(
         takeover: Option<Takeover>,
-        until: Time,
+        pause: Range<Time>,
         awaited: BTreeSet<NodeId>,
     ) -> Self {
         Self::Acting(Leadership {
             takeover,
-            paused_until: Some(until),
+            pause: Some(pause),
             awaited,
         })
     }
@@ -75,16 +77,24 @@ impl Role {
     /// Until when nothing is placed, if anything holds it up.
     pub(crate) const fn paused_until(&self) -> Option<Time> {
         match self.leadership() {
-            Some(leadership) => leadership.paused_until,
-            None => None,
+            Some(Leadership {
+                pause: Some(pause), ..
+            }) => Some(pause.end),
+            _ => None,
         }
+    }
+
+    /// Whether placement is paused and hosts have had their time to report.
+    pub(crate) fn may_resume(&self, now: Time) -> bool {
+        let pause = self.leadership().and_then(|known| known.pause.as_ref());
+        pause.is_some_and(|pause| pause.start <= now)
     }
 
     /// Nothing is placed until `until`. Returns whether that is new.
     pub(crate) const fn pause(&mut self, until: Time) -> bool {
         match self {
-            Self::Acting(leadership) if leadership.paused_until.is_none() => {
-                leadership.paused_until = Some(until);
+            Self::Acting(leadership) if leadership.pause.is_none() => {
+                leadership.pause = Some(until..until);
                 true
             }
             _ => false,
@@ -94,7 +104,7 @@ impl Role {
     /// Tasks are placed again, whoever has not reported.
     pub(crate) fn resume(&mut self) {
         if let Self::Acting(leadership) = self {
-            leadership.paused_until = None;
+            leadership.pause = None;
             leadership.awaited.clear();
         }
     }
@@ -142,7 +152,8 @@ mod tests {
 
     #[test]
     fn an_owner_that_begins_to_act_waits_for_the_others() {
-        let mut role = Role::acting(None, Time(5), BTreeSet::from([A]));
+        let mut role = Role::acting(None, Time(3)..Time(5), BTreeSet::from([A]));
+        assert!(!role.may_resume(Time(2)) && role.may_resume(Time(3)));
         assert!(!role.pause(Time(9)), "it is paused already");
         assert_eq!(role.paused_until(), Some(Time(5)));
         role.has_reported(&A);

@@ -83,6 +83,8 @@ pub struct Task {
     pub epoch: Epoch,
     /// How often it was started and ended by itself.
     pub attempts: u32,
+    /// Attempts that exited with code 0 after being ready for the update's `watch` time. Not saved or replicated.
+    pub(crate) clean_exits: u32,
     /// How often in a row it ended without having run for long.
     pub(crate) short_runs: u32,
     /// How often it was placed again because its node was lost or gave it up.
@@ -145,6 +147,7 @@ impl Task {
             node: None,
             epoch: 0,
             attempts: 0,
+            clean_exits: 0,
             short_runs: 0,
             moves: 0,
             outcome: None,
@@ -177,6 +180,7 @@ impl Task {
     /// It ran for so long and ended. Runs shorter than `reset` in a row make the pauses between them longer.
     pub(crate) fn note_attempt(&mut self, ran: Duration, reset: Duration) {
         self.not_started = 0;
+        self.ready_since = None;
         self.attempts = self.attempts.saturating_add(1);
         self.ran = Some(ran);
         if ran >= reset {

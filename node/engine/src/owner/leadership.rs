@@ -213,14 +213,15 @@ impl Owner {
             .collect();
         let gone = |node: &NodeId| ctx.gossip.state(node).is_some_and(|state| !state.is_live());
         let awaited = others.iter().copied().filter(|node| !gone(node)).collect();
-        job.role = Role::acting(takeover, ctx.now + pause + ctx.config.recovery, awaited);
+        let resume = ctx.now + pause;
+        job.role = Role::acting(takeover, resume..resume + ctx.config.recovery, awaited);
         for other in &others {
             self.replicator.all(*other, job, true);
         }
         for former in &job.former {
             self.replicator.head(*former, id);
         }
-        self.timers.insert((ctx.now + pause, Timer::Resume(id)));
+        self.timers.insert((resume, Timer::Resume(id)));
         if job.state.is_over() {
             return;
         }
@@ -267,7 +268,9 @@ impl Owner {
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
         };
-        let Some(latest) = job.role.paused_until() else {
+        let latest = job.role.paused_until();
+        let Some(latest) = latest.filter(|_| job.role.may_resume(ctx.now)) else {
+            // The timer is from an earlier pause.
             return;
         };
         if ctx.now < latest && job.role.awaited().any(|node| ctx.is_alive(node)) {
@@ -287,18 +290,13 @@ impl Owner {
             .filter(|(_, task)| task.state == TaskState::Pending && !task.halting)
             .map(|(index, _)| job.task_id(index))
             .collect();
-        let replace_after = job.replace_after();
-        let takeover = job.role.takeover();
-        let patience = takeover.map(|takeover| takeover.since + replace_after);
+        if let Some(until) = job.reports_due().filter(|until| *until > ctx.now) {
+            // For tasks that `scale` adds until then.
+            self.timers.insert((until, Timer::Fill(id)));
+        }
         for task in pending {
-            // It may run on a node that is out of sight of this owner as it was of the last.
             let job = self.jobs.get(&id);
-            let waits = job.is_some_and(|job| job.waits_for_word(task.index, ctx.now));
-            // A task that was reopened, or waits for its next try, is not placed before its pause is over.
-            let pauses = job
-                .and_then(|job| job.task(task.index)?.pauses_until)
-                .filter(|until| *until > ctx.now);
-            match patience.filter(|_| waits).max(pauses) {
+            match job.and_then(|job| job.delayed_until(task.index, ctx.now)) {
                 Some(until) => {
                     self.timers.insert((until, Timer::Delayed(task)));
                 }
@@ -489,6 +487,7 @@ impl Owner {
                 task.decision = None;
                 task.search = None;
                 task.leaves_at = None;
+                task.ready_since = None;
             }
         }
         invariant!(
@@ -532,6 +531,23 @@ impl Owner {
 
     pub(super) fn is_acting(&self, id: JobId, me: NodeId) -> bool {
         self.jobs.get(&id).is_some_and(|job| job.actor == me)
+    }
+}
+
+impl Job {
+    /// After a takeover, the end of `replace_after` for tasks that no host has reported.
+    fn reports_due(&self) -> Option<Time> {
+        Some(self.role.takeover()?.since + self.replace_after())
+    }
+
+    /// The time before which a pending task must not be placed: it may still run on an unreachable node, or its retry
+    /// delay has not passed.
+    pub(super) fn delayed_until(&self, index: u32, now: Time) -> Option<Time> {
+        let task = self.task(index)?;
+        let unreported = self.reports_due();
+        let unreported = unreported.filter(|_| self.waits_for_word(index, now));
+        let until = unreported.max(task.pauses_until)?;
+        (task.state == TaskState::Pending && until > now).then_some(until)
     }
 }
 

@@ -97,7 +97,7 @@ impl Owner {
         if known.is_none() {
             return self.take_unknown(from, actor, copy, ctx);
         }
-        self.merge_wanted(&copy, ctx);
+        self.merge_wanted(from, &copy, ctx);
         // Tasks that go on here go on, whichever owner acts after this.
         self.refute_ends(from, &copy, ctx);
         let Some(job) = self.jobs.get_mut(&id) else {
@@ -171,7 +171,7 @@ impl Owner {
     }
 
     /// Another owner may know that the job is to have another number of tasks, and how far an update is.
-    fn merge_wanted(&mut self, copy: &JobCopy, ctx: &mut Ctx<'_>) {
+    fn merge_wanted(&mut self, from: NodeId, copy: &JobCopy, ctx: &mut Ctx<'_>) {
         let Some(job) = self.jobs.get_mut(&copy.job) else {
             return;
         };
@@ -180,6 +180,17 @@ impl Owner {
         if is_further {
             job.update = update;
             ctx.fx.saves.push(saved::save_job(job));
+            let others = job
+                .owners
+                .iter()
+                .filter(|node| ![ctx.me, from].contains(node));
+            for other in others.filter(|_| job.actor == ctx.me) {
+                self.replicator.state(*other, copy.job, None);
+            }
+        }
+        if update != copy.update && job.actor != ctx.me {
+            // The sender may have taken over without the latest progress.
+            self.replicator.state(from, copy.job, None);
         }
         let is_newer = copy.scale > job.scale;
         if is_further {

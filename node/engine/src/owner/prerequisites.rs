@@ -1,5 +1,6 @@
 //! Jobs whose tasks start only when something holds of other jobs. The acting owner asks whoever acts for those, by their
-//! names, until all of it has held once. A job of which any task had a place does not wait again.
+//! names, until all of it has held once. It then releases the job: that is stored in the job's record and replicated
+//! before the first task starts, so no later owner waits again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use starling_placement::Decision;
 use starling_wire::after::{After, Condition, MAX_AFTER};
 use starling_wire::jobs::JobMessage;
-use starling_wire::{JobId, JobSpec, NodeId};
+use starling_wire::{JobId, JobSpec, NodeId, Time, UpdateProgress};
 
 use super::queue::Key;
 use super::{Owner, Timer};
@@ -23,6 +24,8 @@ const ASK_AGAIN: Duration = Duration::from_millis(500);
 const ASK_ALL: u32 = 8;
 /// The most nodes that are asked at a time.
 const MAX_ASKED: usize = 64;
+/// Maximum wait for reachable owners to store the release. A stalled disk must not keep the job from starting.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How it stands with what a job waits for.
 #[derive(Debug, Default)]
@@ -33,6 +36,8 @@ pub(super) struct Prerequisites {
     actors: BTreeMap<u32, NodeId>,
     /// How often it was asked.
     asked: u32,
+    /// When this node released the job. Set until the other owners have stored that.
+    released: Option<Time>,
 }
 
 impl Prerequisites {
@@ -44,28 +49,72 @@ impl Prerequisites {
 
 impl Owner {
     /// Whether a job has to wait for others before its first task starts.
-    pub(super) fn awaits_others(&mut self, id: JobId, ctx: &Ctx<'_>) -> bool {
+    pub(super) fn awaits_others(&mut self, id: JobId, ctx: &mut Ctx<'_>) -> bool {
         let Some(job) = self.jobs.get(&id) else {
             return false;
         };
-        let has_begun = |task: &Task| task.highest_epoch > 0 || task.epoch > 0;
-        // One that takes another's place is begun where that runs already.
-        let is_free = job.spec.after.is_empty() || job.spec.replaces.is_some();
-        if is_free || job.tasks.iter().any(has_begun) {
-            self.prerequisites.remove(&id);
-            return false;
+        if is_held(job) && (has_started(job) || self.check_conditions(id, ctx)) {
+            self.release(id, ctx);
+            self.prerequisites.entry(id).or_default().released = Some(ctx.now);
         }
-        let spec = Arc::clone(&job.spec);
-        let held = (0..).zip(&spec.after);
-        let held = held.filter(|(_, after)| self.holds(&spec.project, after, ctx.me) == Some(true));
-        let held: Vec<u32> = held.map(|(place, _)| place).collect();
-        let known = self.prerequisites.entry(id).or_default();
-        known.held.extend(held);
-        let waits = known.missing(&spec).next().is_some();
+        let Some(job) = self.jobs.get(&id) else {
+            return false;
+        };
+        let lacks_release = |owner: &NodeId| {
+            let is_reachable = *owner != ctx.me && ctx.is_alive(owner);
+            is_reachable && !self.replicator.has_all(owner, id)
+        };
+        let released = self.prerequisites.get(&id).and_then(|known| known.released);
+        let is_replicating = released.is_some_and(|since| ctx.now < since + RELEASE_TIMEOUT)
+            && job.owners.iter().any(lacks_release);
+        let waits = is_held(job) || is_replicating;
         if !waits {
             self.prerequisites.remove(&id);
         }
         waits
+    }
+
+    /// Stores and replicates that a job's conditions are met.
+    fn release(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
+        if let Some(job) = self.jobs.get(&id) {
+            let progress = UpdateProgress {
+                released: job.len(),
+                ..job.update
+            };
+            self.note_update(id, progress, ctx);
+        }
+    }
+
+    /// Releases jobs whose tasks run without a release on record, as when an older version of the daemon started them.
+    pub(super) fn release_started(&mut self, ctx: &mut Ctx<'_>) {
+        let jobs = self.jobs.values();
+        let jobs = jobs.filter(|job| job.actor == ctx.me && !job.state.is_over());
+        let started = jobs.filter(|job| is_held(job) && has_started(job));
+        for id in started.map(|job| job.id).collect::<Vec<_>>() {
+            self.release(id, ctx);
+        }
+    }
+
+    /// Another owner has stored a job's record, which may include its release.
+    pub(super) fn on_release_stored(&mut self, id: JobId) {
+        let known = self.prerequisites.get(&id);
+        if known.is_some_and(|known| known.released.is_some()) {
+            self.queue.unblock(|waiting| *waiting == id);
+        }
+    }
+
+    /// Evaluates the conditions on jobs that this node knows. Returns whether all conditions have held by now.
+    fn check_conditions(&mut self, id: JobId, ctx: &Ctx<'_>) -> bool {
+        let Some(job) = self.jobs.get(&id) else {
+            return false;
+        };
+        let spec = Arc::clone(&job.spec);
+        let held = (0..).zip(&spec.after);
+        let held = held.filter(|(_, after)| self.holds(&spec.project, after, ctx) == Some(true));
+        let held: Vec<u32> = held.map(|(place, _)| place).collect();
+        let known = self.prerequisites.entry(id).or_default();
+        known.held.extend(held);
+        known.missing(&spec).next().is_none()
     }
 
     /// A job waits for others: whoever acts for them is asked, and it looks again soon.
@@ -76,6 +125,13 @@ impl Owner {
         ) else {
             return violated!("{} waits for others, and is not known", key.1);
         };
+        let until = ctx.now + ASK_AGAIN;
+        self.queue.block_until(&key, until);
+        self.timers.insert((until, Timer::Blocked(key.1)));
+        if known.released.is_some() {
+            job.waits = None;
+            return;
+        }
         let spec = Arc::clone(&job.spec);
         let missing = known.missing(&spec);
         let words = missing.map(|(place, after)| match known.actors.get(&place) {
@@ -114,9 +170,6 @@ impl Owner {
             };
             ctx.send(node, question);
         }
-        let until = ctx.now + ASK_AGAIN;
-        self.queue.block_until(&key, until);
-        self.timers.insert((until, Timer::Blocked(key.1)));
     }
 
     /// Another owner's job waits for some that this node may act for.
@@ -129,7 +182,7 @@ impl Owner {
     ) {
         let known = (0..).zip(items.iter().take(MAX_AFTER));
         let known =
-            known.filter_map(|(place, after)| Some((place, self.holds(project, after, ctx.me)?)));
+            known.filter_map(|(place, after)| Some((place, self.holds(project, after, ctx)?)));
         let items: Vec<(u32, bool)> = known.collect();
         if !items.is_empty() {
             ctx.send(from, JobMessage::Awaited { job, items });
@@ -155,10 +208,12 @@ impl Owner {
         }
     }
 
-    /// Whether something holds of a job that this node acts for; none if it acts for none of that name.
-    fn holds(&self, project: &str, after: &After, me: NodeId) -> Option<bool> {
+    /// Whether something holds of a job that this node acts for; none if it acts for none of that name. Finished jobs
+    /// are not taken over, so every owner answers for them while the acting one is unreachable.
+    fn holds(&self, project: &str, after: &After, ctx: &Ctx<'_>) -> Option<bool> {
         let is_meant = |job: &&Job| {
-            job.actor == me
+            (job.actor == ctx.me || (job.state.is_over() && !ctx.is_alive(&job.actor)))
+                && !job.is_rolled_back()
                 && job.spec.name == after.name
                 && job.spec.project == project
                 && job.spec.schedule.is_none()
@@ -178,4 +233,14 @@ impl Owner {
             Condition::Succeeded => newest.counts.succeeded == newest.len(),
         })
     }
+}
+
+/// Whether a job has conditions and no release on record. A new version of a service does not wait.
+fn is_held(job: &Job) -> bool {
+    !job.spec.after.is_empty() && job.spec.replaces.is_none() && job.update.released == 0
+}
+
+fn has_started(job: &Job) -> bool {
+    let was_placed = |task: &Task| task.highest_epoch > 0 || task.epoch > 0 || task.attempts > 0;
+    job.tasks.iter().any(was_placed)
 }

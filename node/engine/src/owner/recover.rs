@@ -47,8 +47,8 @@ impl Owner {
                     // Another owner may have acted and announced it while this node was down.
                     let others = job.owners.iter().copied();
                     let others = others.filter(|owner| *owner != ctx.me).collect();
-                    job.role = Role::acting(None, ctx.now + ctx.config.recovery * 2, others);
                     let look = ctx.now + ctx.config.recovery;
+                    job.role = Role::acting(None, look..look + ctx.config.recovery, others);
                     self.timers.insert((look, Timer::Resume(id)));
                 }
                 continue;
@@ -129,6 +129,7 @@ impl Owner {
         self.check_leaders(ask, ctx);
         self.check_owners(ask, ctx);
         self.announce_late(ctx);
+        self.release_started(ctx);
         self.hand_over(ctx);
         self.auditing = false;
         ctx.fx.saves.extend(self.partitions.news().map(Save::lazy));

@@ -283,6 +283,7 @@ impl Owner {
             if is_owner {
                 // The submit is answered before the end is announced.
                 self.acknowledge(id, ctx);
+                self.on_release_stored(id);
             }
             let announces = is_owner && self.uncommitted.contains_key(&id);
             if owing.contains(&id) && (announces || rolls_back) {

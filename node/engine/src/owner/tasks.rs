@@ -89,6 +89,7 @@ impl Owner {
             return violated!("{id} has ended, of a job that is not known");
         };
         let (restart, most) = (job.spec.restart, job.spec.attempts);
+        let watch = job.watch();
         let Some(task) = job.task_mut(id.index) else {
             return violated!("{id} has ended, and there is no such task");
         };
@@ -99,6 +100,10 @@ impl Owner {
         } else {
             TaskState::Failed
         };
+        let was_stable = task.ready_since.is_some() && ran >= watch;
+        if state == TaskState::Succeeded && was_stable {
+            task.clean_exits = task.clean_exits.saturating_add(1);
+        }
         task.note_attempt(ran, ctx.config.retry_reset);
         if state == TaskState::Succeeded
             && let Some((predicted, seconds)) = task.predicted(from, ran)
@@ -161,6 +166,11 @@ impl Owner {
         let Some(job) = self.jobs.get_mut(&id.job) else {
             return;
         };
+        if let Some(until) = job.delayed_until(id.index, ctx.now) {
+            // The timer is from an earlier takeover or attempt.
+            self.timers.insert((until, Timer::Delayed(id)));
+            return;
+        }
         let key = job.key();
         let ready = job.is_placeable(id.index, ctx.me);
         let Some(task) = job.task_mut(id.index) else {

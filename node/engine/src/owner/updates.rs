@@ -31,8 +31,10 @@ const SOUGHT: Duration = Duration::from_secs(10);
 const AWAY: Duration = Duration::from_secs(600);
 /// Why an update is taken back when there is another.
 const SUPERSEDED: &str = "another update takes its place";
-/// So many ends of a task before it is ready are no bad luck.
+/// An update fails when one of its tasks has crashed this often.
 const TRIES: u32 = 3;
+/// Number of restarts after which the previous version is no longer kept beyond its retention.
+const MAX_RESTARTS: usize = 32;
 
 /// The updates that this node knows of.
 #[derive(Debug, Default)]
@@ -94,11 +96,17 @@ impl Owner {
         before.into_iter().chain(next.map(|next| next.id)).collect()
     }
 
-    /// Whether a job's record is still needed when it is over, so that the job that took its place can be taken back.
+    /// Whether the record of a finished job is still needed for a rollback: it precedes the current version, or only
+    /// restarts lie between them.
     pub(super) fn is_predecessor(&self, id: JobId) -> bool {
-        let next = self.updates.successor(id);
-        let next = next.and_then(|next| self.jobs.get(&next));
-        next.is_some_and(|next| !next.state.is_over())
+        let next = |id: JobId| self.jobs.get(&self.updates.successor(id)?);
+        let Some(first) = next(id) else {
+            return false;
+        };
+        std::iter::successors(Some(first), |job| next(job.id))
+            .take(1 + MAX_RESTARTS)
+            .take_while(|job| job.id == first.id || job.is_same_version(first))
+            .any(|job| !job.state.is_over())
     }
 
     pub(crate) fn update_reason(&self, id: JobId) -> Option<&str> {
@@ -234,6 +242,10 @@ impl Owner {
         };
         let waits = job.actor != ctx.me || !job.durable || job.role.paused_until().is_some();
         if waits || !has_quorum(job, ctx) {
+            if !job.update.given_up {
+                // Time in which this node cannot advance the update does not count towards `within`.
+                self.updates.progress.remove(&id);
+            }
             return;
         }
         if job.update.complete {
@@ -254,6 +266,7 @@ impl Owner {
         match self.jobs.get(&before) {
             Some(old) if old.actor != ctx.me => {
                 let actor = old.actor;
+                self.updates.progress.remove(&id);
                 self.pass_on(id, actor, ctx);
             }
             Some(old) if old.role.paused_until().is_some() => {}
@@ -326,7 +339,7 @@ impl Owner {
         };
         let usual = Update::default();
         let update = job.spec.update.as_deref().unwrap_or(&usual);
-        let ready = ready_tasks(job, Duration::from_millis(update.watch_ms), ctx.now);
+        let ready = ready_tasks(job, job.watch(), ctx.now);
         let known = self.updates.progress.get(&id).copied();
         let (since, most) = known.unwrap_or((ctx.now, 0));
         let since = if ready > most { ctx.now } else { since };
@@ -369,7 +382,7 @@ impl Owner {
     }
 
     /// Saves how far an update is, and tells the other owners.
-    fn note_update(&mut self, id: JobId, update: UpdateProgress, ctx: &mut Ctx<'_>) {
+    pub(super) fn note_update(&mut self, id: JobId, update: UpdateProgress, ctx: &mut Ctx<'_>) {
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
         };
@@ -471,13 +484,12 @@ fn trouble(job: &Job, is_late: bool) -> Option<String> {
         if task.state == TaskState::Failed {
             return Some(format!("task {id} failed: {}", ended.unwrap_or_default()));
         }
-        let unready = !task.state.is_over() && task.ready_since.is_none();
-        if unready && task.attempts >= TRIES {
+        let crashes = task.attempts.saturating_sub(task.clean_exits);
+        if !task.state.is_over() && crashes >= TRIES {
             let last = task.past.last().map(|past| past.why.clone()).or(ended);
             let last = last.unwrap_or_else(|| "nobody knows why".to_owned());
             return Some(format!(
-                "task {id} has ended {} times without being ready: {last}",
-                task.attempts
+                "task {id} has ended {crashes} times during the update: {last}"
             ));
         }
     }

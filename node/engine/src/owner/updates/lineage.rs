@@ -1,13 +1,40 @@
 //! Versions of a service form a tree when both sides of a partition update it. The branch with the latest version stays.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use starling_wire::{JobId, Time};
+use starling_wire::update::DEFAULT_WATCH_MS;
+use starling_wire::{JobId, JobSpec, Time};
 
 use crate::job::Job;
 
 /// How many versions are followed back.
 const MAX_DEPTH: usize = 64;
+
+impl Job {
+    /// Whether both jobs run the same version of a service, as before and after a restart.
+    pub fn is_same_version(&self, other: &Self) -> bool {
+        let content = |job: &Self| JobSpec {
+            replaces: None,
+            key: String::new(),
+            count: 0,
+            original: None,
+            ..(*job.spec).clone()
+        };
+        content(self) == content(other)
+    }
+
+    /// How long a task of this job must have been ready before its update continues.
+    pub(crate) fn watch(&self) -> Duration {
+        let update = self.spec.update.as_ref();
+        Duration::from_millis(update.map_or(DEFAULT_WATCH_MS, |update| update.watch_ms))
+    }
+
+    /// Whether this job is an update that was rolled back.
+    pub(crate) const fn is_rolled_back(&self) -> bool {
+        self.update.given_up && !self.update.complete
+    }
+}
 
 /// A version and those before it, as far as they are on record: the key of each, and the job that it replaces.
 pub(super) struct Lineage(Vec<((Time, JobId), JobId)>);
