@@ -60,7 +60,7 @@ pub(super) fn launch(task: TaskId, epoch: Epoch, spec: &JobSpec, node: &str) -> 
     env.extend(variables(spec));
     let machine = spec.vm.as_deref();
     let machine = machine.map(|vm| Machine::new(vm.clone(), spec.need.cpu));
-    Launch {
+    let mut launch = Launch {
         task,
         epoch,
         command: spec.command.clone(),
@@ -78,5 +78,7 @@ pub(super) fn launch(task: TaskId, epoch: Epoch, spec: &JobSpec, node: &str) -> 
         container: spec.container.clone(),
         machine: machine.map(Box::new),
         note: Vec::new(),
-    }
+    };
+    launch.keep_anonymous_volumes(spec);
+    launch
 }

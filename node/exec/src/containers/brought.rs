@@ -103,7 +103,14 @@ impl Brought {
         }
     }
 
-    /// An image was brought.
+    /// Whether this node fetched the image that has this name.
+    pub(super) fn contains(&self, name: &str, image: &ImageInspect) -> bool {
+        let rows = lock(&self.rows);
+        let row = rows.get(name);
+        row.is_some_and(|row| image.id.as_ref() == Some(&row.id))
+    }
+
+    /// An image was brought. `name` is its ID if it has no tag.
     pub(super) fn note(&self, name: &str, image: &ImageInspect) {
         let bytes = image.size.and_then(|size| u64::try_from(size).ok());
         let mut rows = lock(&self.rows);
@@ -112,6 +119,11 @@ impl Brought {
             bytes: bytes.unwrap_or(0),
             used: next(&rows),
         };
+        rows.remove(&row.id);
+        // An image that has lost its name to the new one still takes space.
+        if let Some(old) = rows.remove(name).filter(|old| old.id != row.id) {
+            rows.insert(old.id.clone(), old);
+        }
         rows.insert(name.to_owned(), row);
         drop(rows);
         self.save();
@@ -175,6 +187,8 @@ impl Brought {
 /// Removes an image unless its name is another's by now.
 async fn remove(engine: &Engine, name: &str, id: &str) -> Result<(), Error> {
     match engine.docker.inspect_image(name).await {
+        // Removing by ID would also remove a tag that a user has added.
+        Ok(image) if name == id && image.repo_tags.iter().flatten().count() > 0 => return Ok(()),
         Ok(image) if image.id.as_deref() == Some(id) => {}
         Ok(_) => return Ok(()),
         Err(error) if is_missing(&error) => return Ok(()),
@@ -216,5 +230,21 @@ mod tests {
         let again = Brought::open(dir.path(), 200);
         assert_eq!(*lock(&again.rows), *lock(&brought.rows));
         assert!(names(&again).is_empty());
+    }
+
+    #[test]
+    fn an_image_that_lost_its_name_still_counts() {
+        let dir = tempfile::tempdir().unwrap();
+        let image = |id: &str| ImageInspect {
+            id: Some(id.into()),
+            size: Some(60),
+            ..ImageInspect::default()
+        };
+        let brought = Brought::open(dir.path(), 100);
+        brought.note("app:dev", &image("sha256:1"));
+        brought.note("app:dev", &image("sha256:2"));
+        assert!(brought.contains("app:dev", &image("sha256:2")));
+        assert!(!brought.contains("app:dev", &image("sha256:1")));
+        assert_eq!(brought.surplus()[0].0, "sha256:1");
     }
 }

@@ -9,12 +9,12 @@ use bollard::models::ImageInspect;
 use bollard::query_parameters::{CreateImageOptions, RemoveImageOptions};
 use futures::future::{BoxFuture, Shared as FutureShared, WeakShared};
 use futures::{FutureExt, StreamExt};
-use starling_wire::{Container, Pull, TaskId};
+use starling_wire::{Container, ImageId, Pull, TaskId};
 use tokio::time::timeout;
 
 use super::brought::Hold;
 use super::engine::{Engine, Trouble, is_missing};
-use super::{Shared, lock, registries};
+use super::{Shared, lock, pinned, registries};
 
 /// How long a registry may say nothing while an image is fetched.
 const SILENCE: Duration = Duration::from_secs(120);
@@ -46,23 +46,85 @@ impl Fetches {
     }
 }
 
-/// Makes sure that the image of a container is here and for this machine, and stays as long as the answer
-/// lives.
+/// An image that is in the engine. It stays there as long as this value lives.
+pub(super) struct Image<'a> {
+    /// The name or ID by which a container is created.
+    pub(super) reference: String,
+    /// The paths at which it declares volumes.
+    pub(super) volumes: Vec<String>,
+    _holds: Vec<Hold<'a>>,
+}
+
+/// Makes sure that the image of a container is here and runs on this machine.
 pub(super) async fn ensure<'a>(
     shared: &'a Arc<Shared>,
     engine: &Arc<Engine>,
     container: &Container,
     task: TaskId,
-) -> Result<Hold<'a>, Trouble> {
+) -> Result<Image<'a>, Trouble> {
     let name = full_name(&container.image);
-    let hold = shared.brought.hold(&name).await;
-    if container.pull == Pull::Always {
-        pull(shared, engine, &name).await?;
+    let mut holds = vec![shared.brought.hold(&name).await];
+    let (reference, image) = match pinned::for_arch(container, &engine.facts.arch) {
+        Some(wanted) => {
+            holds.push(shared.brought.hold(&wanted.id).await);
+            by_id(shared, engine, (&name, wanted), container.pull, task).await?
+        }
+        None => {
+            let image = by_name(shared, engine, &name, container.pull, task).await?;
+            (name.clone(), image)
+        }
+    };
+    check_platform(&name, &image, &engine.facts.arch).map_err(Trouble::Refused)?;
+    Ok(Image {
+        reference,
+        volumes: pinned::declared_volumes(&image),
+        _holds: holds,
+    })
+}
+
+/// Gets the image that the job records.
+async fn by_id(
+    shared: &Arc<Shared>,
+    engine: &Arc<Engine>,
+    (name, wanted): (&str, &ImageId),
+    policy: Pull,
+    task: TaskId,
+) -> Result<(String, ImageInspect), Trouble> {
+    if let Some(found) = pinned::locate(engine, name, wanted).await? {
+        return Ok(found);
     }
-    let mut image = find(engine, &name).await?;
-    if image.is_none() && container.pull == Pull::Missing {
+    let begin = || {
+        let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
+        let (name, wanted) = (name.to_owned(), wanted.clone());
+        async move {
+            // Another fetch may have ended a moment ago.
+            if pinned::locate(&engine, &name, &wanted).await?.is_some() {
+                return Ok(());
+            }
+            pinned::fetch(&shared, &engine, (&name, &wanted), policy, task).await
+        }
+        .boxed()
+    };
+    shared.fetches.join(&wanted.id, begin).await?;
+    let found = pinned::locate(engine, name, wanted).await?;
+    found.ok_or_else(|| Trouble::Refused(format!("image {name} was removed while a task started")))
+}
+
+/// Gets whichever image has this name.
+async fn by_name(
+    shared: &Arc<Shared>,
+    engine: &Arc<Engine>,
+    name: &str,
+    policy: Pull,
+    task: TaskId,
+) -> Result<ImageInspect, Trouble> {
+    if policy == Pull::Always {
+        pull(shared, engine, name).await?;
+    }
+    let mut image = find(engine, name).await?;
+    if image.is_none() && policy == Pull::Missing {
         let begin = || {
-            let (shared, engine, name) = (Arc::clone(shared), Arc::clone(engine), name.clone());
+            let (shared, engine, name) = (Arc::clone(shared), Arc::clone(engine), name.to_owned());
             async move {
                 // Another may have been done with it a moment ago.
                 if find(&engine, &name).await?.is_some() {
@@ -77,25 +139,23 @@ pub(super) async fn ensure<'a>(
             }
             .boxed()
         };
-        shared.fetches.join(&name, begin).await?;
-        image = find(engine, &name).await?;
+        shared.fetches.join(name, begin).await?;
+        image = find(engine, name).await?;
     }
-    let Some(image) = image else {
-        let policy = match container.pull {
+    image.ok_or_else(|| {
+        let policy = match policy {
             Pull::Never => "never",
             Pull::Always => "always",
             Pull::Missing => "missing",
         };
-        return Err(Trouble::Refused(format!(
+        Trouble::Refused(format!(
             "image {name} is not on this node, and its pull policy is `{policy}`"
-        )));
-    };
-    check_platform(&name, &image, &engine.facts.arch).map_err(Trouble::Refused)?;
-    Ok(hold)
+        ))
+    })
 }
 
 /// An image, if the engine has it.
-async fn find(engine: &Engine, name: &str) -> Result<Option<ImageInspect>, Trouble> {
+pub(super) async fn find(engine: &Engine, name: &str) -> Result<Option<ImageInspect>, Trouble> {
     match engine.docker.inspect_image(name).await {
         Ok(image) => Ok(Some(image)),
         Err(error) if is_missing(&error) => Ok(None),
@@ -151,7 +211,7 @@ async fn fetch(shared: &Shared, engine: &Engine, name: &str, task: TaskId) -> Re
     })
 }
 
-async fn pull(shared: &Shared, engine: &Engine, name: &str) -> Result<(), Trouble> {
+pub(super) async fn pull(shared: &Shared, engine: &Engine, name: &str) -> Result<(), Trouble> {
     let _turn = shared.pulls.acquire().await;
     let what = format!("image {name} cannot be fetched: ");
     let failed = |reason: String| Err(Trouble::Refused(format!("{what}{reason}")));

@@ -9,6 +9,7 @@
 //! ```
 
 mod adopt;
+mod anonymous;
 mod brought;
 mod create;
 mod engine;
@@ -22,6 +23,7 @@ mod mock;
 mod networks;
 mod notes;
 mod output;
+mod pinned;
 mod registries;
 mod resolvers;
 mod sockets;
@@ -49,6 +51,7 @@ use crate::launch::{ExecEvent, Held, Launch};
 use crate::procfs;
 use crate::runner::Key;
 use crate::task_pids::TaskPids;
+use anonymous::Slots;
 use brought::Brought;
 use engine::{Engine, is_missing};
 use image::Fetches;
@@ -58,6 +61,7 @@ use worker::Worker;
 
 pub use image::{image_runs, processors_for};
 pub use networks::shared_networks;
+pub use pinned::ImageDetails;
 pub use resolvers::{Resolvers, SharedNetwork};
 pub use sockets::Sockets;
 pub use travel::{ImageFacts, ImageSource};
@@ -130,6 +134,7 @@ struct Shared {
     docker_config: Option<PathBuf>,
     fetches: Fetches,
     brought: Brought,
+    slots: Slots,
     /// Who brings images that the engine has not.
     source: OnceLock<Arc<dyn ImageSource>>,
     /// Who knows where the containers of other nodes are.
@@ -186,6 +191,7 @@ impl Containers {
             docker_config: config.docker_config,
             fetches: Fetches::default(),
             brought: Brought::open(&logs.dir, config.image_cache),
+            slots: Slots::open(&logs.dir)?,
             source: OnceLock::new(),
             resolvers: OnceLock::new(),
             events,

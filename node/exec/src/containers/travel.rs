@@ -22,6 +22,17 @@ pub trait ImageSource: Send + Sync + std::fmt::Debug {
     /// Brings an image into this node's engine; false if no other node that answers has it. Dropping the
     /// future ends what it does.
     fn bring<'a>(&'a self, image: &'a str, task: TaskId) -> BoxFuture<'a, Result<bool, String>>;
+
+    /// Like [`ImageSource::bring`], for the image with this ID. `name` is used in events only.
+    fn bring_by_id<'a>(
+        &'a self,
+        name: &'a str,
+        id: &'a str,
+        task: TaskId,
+    ) -> BoxFuture<'a, Result<bool, String>> {
+        let _ = name;
+        self.bring(id, task)
+    }
 }
 
 /// An image in an engine.
@@ -42,7 +53,7 @@ pub struct ImageFacts {
 }
 
 impl ImageFacts {
-    fn new(name: String, image: ImageInspect) -> Option<Self> {
+    pub(super) fn new(name: String, image: ImageInspect) -> Option<Self> {
         Some(Self {
             name,
             made_of: made_of(&image),
@@ -58,7 +69,7 @@ impl ImageFacts {
 }
 
 /// What tells an image from another of the same name.
-fn made_of(image: &ImageInspect) -> String {
+pub(super) fn made_of(image: &ImageInspect) -> String {
     let layers = image.root_fs.as_ref();
     let layers = layers.and_then(|layers| layers.layers.as_deref());
     let config = image.config.as_ref();

@@ -12,13 +12,14 @@ use starling_wire::{Container, Health, Outcome, TaskId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::brought::Hold;
 use super::engine::{Engine, Trouble, is_missing, is_taken};
 use super::exits::{self, Cause, Found, Over};
+use super::image::Image;
 use super::notes::Note;
 use super::output::{Output, Target};
 use super::{
-    Line, Shared, Sockets, create, health, image, labels, lock, networks, remove, resolvers,
+    Line, Shared, Sockets, anonymous, create, health, image, labels, lock, networks, remove,
+    resolvers,
 };
 use crate::launch::{ExecEvent, Held, Launch};
 use crate::runner::Key;
@@ -174,7 +175,7 @@ impl Worker {
             };
             let made = match ready {
                 Err(outcome) => break outcome,
-                Ok(Ok((engine, _image))) => self.make(&engine, launch, container).await,
+                Ok(Ok((engine, image))) => self.make(&engine, launch, container, &image).await,
                 Ok(Err(trouble)) => Err(trouble),
             };
             let Err(trouble) = made else {
@@ -211,9 +212,13 @@ impl Worker {
         engine: &Arc<Engine>,
         launch: &Launch,
         container: &Container,
+        image: &Image<'_>,
     ) -> Result<(), Trouble> {
         let shared = Arc::clone(&self.shared);
         let _turn = shared.starts.acquire().await;
+        let container = &mut container.clone();
+        container.image.clone_from(&image.reference);
+        anonymous::mount(&shared, self.key, container, &image.volumes)?;
         let (resolver, index) = (shared.resolvers.get().map(Arc::as_ref), self.key.0.index);
         let container = &resolvers::without_served_aliases(resolver, container, index).await;
         let (mut body, cannot) = create::body(launch, container, shared.whose(), engine.can);
@@ -484,7 +489,7 @@ async fn prepare<'a>(
     task: TaskId,
     container: &Container,
     until: Option<Instant>,
-) -> Result<(Arc<Engine>, Hold<'a>), Trouble> {
+) -> Result<(Arc<Engine>, Image<'a>), Trouble> {
     let patience = match until {
         _ if shared.sockets == Sockets::Off => Duration::ZERO,
         Some(until) => until.saturating_duration_since(Instant::now()),

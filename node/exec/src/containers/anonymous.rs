@@ -1,0 +1,293 @@
+//! Volumes without a name: those that an image declares, and those that a job lists by path only.
+//!
+//! The engine would delete them with their container. To keep the data across restarts and updates, each replica gets a
+//! *slot*: one named engine volume per path. A task keeps its slot on this node. A task of a new version takes over a
+//! slot whose task has ended. The daemon removes the slots of jobs that are gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use data_encoding::HEXLOWER;
+use serde::{Deserialize, Serialize};
+use starling_wire::{Container, JobId, JobSpec, Restart, StaticHash, TaskId, Volume, codec};
+
+use super::engine::Trouble;
+use super::{Containers, Shared, lock};
+use crate::ExecError;
+use crate::launch::Launch;
+use crate::runner::Key;
+
+/// The folder with one file per slot, in the executors' directory.
+const DIR: &str = "anonymous-volumes";
+/// Maximum size of such a file, in bytes.
+const MAX_FILE: usize = 1 << 20;
+/// Label of a container whose anonymous volumes are kept. The value is `PROJECT/NAME`, or empty outside a project.
+const SERVICE_LABEL: &str = "starling.keep-volumes";
+/// Label with the ID of the job that the container's job replaces.
+const REPLACES_LABEL: &str = "starling.replaces";
+
+impl Launch {
+    /// Keeps the container's anonymous volumes for a later start of the task, or for a later version of its job. Has no
+    /// effect if neither is possible.
+    pub fn keep_anonymous_volumes(&mut self, spec: &JobSpec) {
+        let service = match spec.project.is_empty() || spec.run_of.is_some() {
+            true if spec.restart == Restart::Never && spec.replaces.is_none() => return,
+            true => String::new(),
+            false => format!("{}/{}", spec.project, spec.name),
+        };
+        if let Some(container) = &mut self.container {
+            let labels = &mut container.runtime.labels;
+            labels.insert(SERVICE_LABEL.to_owned(), service);
+            let replaces = spec.replaces.map(|job| job.to_string());
+            labels.extend(replaces.map(|job| (REPLACES_LABEL.to_owned(), job)));
+        }
+    }
+}
+
+/// The task that uses a slot, or used it last.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct User {
+    task: TaskId,
+    /// See [`SERVICE_LABEL`].
+    service: String,
+    replaces: Option<JobId>,
+}
+
+impl User {
+    /// Whether the two tasks belong to different versions of one job.
+    fn is_other_version(&self, other: &Self) -> bool {
+        let (job, other_job) = (self.task.job, other.task.job);
+        let same_service = !self.service.is_empty() && self.service == other.service;
+        let adjacent = self.replaces == Some(other_job) || other.replaces == Some(job);
+        job != other_job && (same_service || adjacent)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Slot {
+    user: User,
+    /// The names of its volumes in the engine.
+    volumes: BTreeSet<String>,
+}
+
+/// The slots of this node, by name.
+#[derive(Debug)]
+pub(super) struct Slots {
+    dir: PathBuf,
+    slots: Mutex<BTreeMap<String, Slot>>,
+}
+
+impl Slots {
+    /// Reads the slots. The volumes of one that cannot be read stay in the engine.
+    pub(super) fn open(dir: &Path) -> Result<Self, ExecError> {
+        let dir = dir.join(DIR);
+        let entries = fs::create_dir_all(&dir).and_then(|()| fs::read_dir(&dir));
+        let entries = entries.map_err(|error| ExecError::io("open the directory", &dir, error))?;
+        let slots = entries.flatten().filter_map(|entry| {
+            let name = entry.file_name().into_string().ok();
+            let name = name.filter(|name| !name.contains('.'))?;
+            let slot = codec::decode(&fs::read(entry.path()).ok()?, MAX_FILE).ok()?;
+            Some((name, slot))
+        });
+        let slots = Mutex::new(slots.collect());
+        Ok(Self { dir, slots })
+    }
+
+    /// Gives a task its slot and returns the volume for each path. `running` are the other tasks on this node, and
+    /// `fresh` is the name for a new slot.
+    fn assign(
+        &self,
+        user: User,
+        paths: BTreeSet<String>,
+        running: impl FnOnce() -> BTreeSet<TaskId>,
+        fresh: String,
+    ) -> io::Result<Vec<Volume>> {
+        let mut slots = lock(&self.slots);
+        // Read under the lock, so that two tasks that start together see each other's choice.
+        let running = running();
+        let free = slots.iter().filter(|(_, slot)| {
+            let last = &slot.user;
+            !running.contains(&last.task)
+                && (last.task == user.task || last.is_other_version(&user))
+        });
+        let best = free.max_by_key(|(_, slot)| {
+            let last = slot.user.task;
+            let is_previous = Some(last.job) == user.replaces;
+            (
+                last == user.task,
+                is_previous,
+                last.index == user.task.index,
+            )
+        });
+        let (name, mut volumes) = match best {
+            Some((name, slot)) => (name.clone(), slot.volumes.clone()),
+            None => (fresh, BTreeSet::new()),
+        };
+        let mounts = paths.into_iter().map(|path| Volume {
+            source: format!("starling-{name}-{}", hash(&path)),
+            target: path,
+            ..Volume::default()
+        });
+        let mounts: Vec<Volume> = mounts.collect();
+        volumes.extend(mounts.iter().map(|mount| mount.source.clone()));
+        let slot = Slot { user, volumes };
+        if slots.get(&name) != Some(&slot) {
+            self.save(&name, &slot)?;
+            slots.insert(name, slot);
+        }
+        Ok(mounts)
+    }
+
+    fn save(&self, name: &str, slot: &Slot) -> io::Result<()> {
+        let part = self.dir.join(format!("{name}.part"));
+        let mut file = File::create(&part)?;
+        file.write_all(&codec::encode(slot))?;
+        file.sync_all()?;
+        fs::rename(part, self.dir.join(name))?;
+        File::open(&self.dir)?.sync_all()
+    }
+}
+
+fn hash(text: &str) -> String {
+    HEXLOWER.encode(&StaticHash::of(text.as_bytes()).0[..8])
+}
+
+/// The tasks with a container that may be running, apart from one placement.
+fn running(shared: &Shared, except: Option<Key>) -> BTreeSet<TaskId> {
+    let book = lock(&shared.book);
+    let others = book.iter().filter(|(key, _)| Some(**key) != except);
+    let running = others.filter(|(_, line)| line.ended.is_none());
+    running.map(|((task, _), _)| *task).collect()
+}
+
+/// Mounts the volumes of the task's slot in place of the container's anonymous volumes, if those are to be kept.
+pub(super) fn mount(
+    shared: &Shared,
+    key: Key,
+    container: &mut Container,
+    declared: &[String],
+) -> Result<(), Trouble> {
+    let labels = &container.runtime.labels;
+    let paths = container.anonymous_volumes(declared);
+    let Some(service) = labels.get(SERVICE_LABEL).filter(|_| !paths.is_empty()) else {
+        return Ok(());
+    };
+    let (task, epoch) = key;
+    let user = User {
+        task,
+        service: service.clone(),
+        replaces: labels.get(REPLACES_LABEL).and_then(|job| job.parse().ok()),
+    };
+    // Several nodes may share one engine.
+    let fresh = hash(&format!("{} {task} {epoch}", shared.node));
+    let others = || running(shared, Some(key));
+    let mounts = shared.slots.assign(user, paths, others, fresh);
+    let mounts = mounts.map_err(|error| {
+        Trouble::Refused(format!("its anonymous volumes cannot be recorded: {error}"))
+    })?;
+    container.runtime.options.own_volumes.clear();
+    container.volumes.extend(mounts);
+    Ok(())
+}
+
+impl Containers {
+    /// The jobs that have anonymous volumes on this node which no container uses.
+    pub fn jobs_with_idle_volumes(&self) -> BTreeSet<JobId> {
+        let slots = lock(&self.shared.slots.slots);
+        let running = running(&self.shared, None);
+        let tasks = slots.values().map(|slot| slot.user.task);
+        let idle = tasks.filter(|task| !running.contains(task));
+        idle.map(|task| task.job).collect()
+    }
+
+    /// Deletes the anonymous volumes of a job that is gone. A slot whose removal fails is kept for the next call.
+    pub async fn remove_anonymous_volumes(&self, job: JobId) -> Result<(), String> {
+        let Slots { dir, slots } = &self.shared.slots;
+        // Without an engine the removals below would do nothing and succeed.
+        while self.shared.engine.borrow().is_some() {
+            let taken = {
+                let mut slots = lock(slots);
+                let running = running(&self.shared, None);
+                let is_idle = |task: TaskId| task.job == job && !running.contains(&task);
+                slots
+                    .extract_if(.., |_, slot| is_idle(slot.user.task))
+                    .next()
+            };
+            let Some((name, slot)) = taken else { break };
+            for volume in &slot.volumes {
+                if let Err(error) = self.remove_volume(volume).await {
+                    lock(slots).insert(name, slot);
+                    return Err(error);
+                }
+            }
+            fs::remove_file(dir.join(name)).map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    const fn task(job: u64, index: u32) -> TaskId {
+        let job = JobId(job);
+        TaskId { job, index }
+    }
+
+    /// Starts a task with one anonymous volume, and returns the volume's name.
+    fn start(
+        slots: &Slots,
+        task: TaskId,
+        (service, replaces): (&str, Option<u64>),
+        running: &[TaskId],
+    ) -> String {
+        let user = User {
+            task,
+            service: service.into(),
+            replaces: replaces.map(JobId),
+        };
+        let fresh = hash(&format!("{task} {}", running.len()));
+        let running = || running.iter().copied().collect();
+        let mounts = slots.assign(user, ["/db".into()].into(), running, fresh);
+        mounts.unwrap().remove(0).source
+    }
+
+    #[test]
+    fn a_replica_keeps_its_volume_and_takes_no_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let slots = Slots::open(dir.path()).unwrap();
+        let db = ("shop/db", None);
+        let first = start(&slots, task(1, 0), db, &[]);
+        // The first replica has crashed, and is about to restart.
+        let second = start(&slots, task(1, 1), db, &[]);
+        assert_ne!(first, second);
+        assert_ne!(start(&slots, task(9, 0), ("home/db", None), &[]), first);
+        let slots = Slots::open(dir.path()).unwrap();
+        assert_eq!(start(&slots, task(1, 0), db, &[task(1, 1)]), first);
+        // A second placement of one task does not share the volume either.
+        assert_ne!(start(&slots, task(1, 0), db, &[task(1, 0)]), first);
+    }
+
+    #[test]
+    fn volumes_pass_to_the_next_version_and_back() {
+        for service in ["shop/db", ""] {
+            let dir = tempfile::tempdir().unwrap();
+            let slots = Slots::open(dir.path()).unwrap();
+            let (old, new) = ((service, None), (service, Some(1)));
+            let first = start(&slots, task(1, 0), old, &[]);
+            let second = start(&slots, task(1, 1), old, &[task(1, 0)]);
+            // An update stops the last replica first.
+            assert_eq!(start(&slots, task(2, 0), new, &[task(1, 0)]), second);
+            assert_eq!(start(&slots, task(1, 1), old, &[task(1, 0)]), second);
+            assert_eq!(start(&slots, task(2, 0), new, &[]), first);
+            // Without `replaces`, only a project and a name identify the next version.
+            let later = start(&slots, task(3, 0), old, &[]);
+            assert_eq!(later == first, !service.is_empty());
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Finding and fetching the exact image that a version of a job records, whatever its tag names by now.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bollard::models::ImageInspect;
+use bollard::query_parameters::{ListImagesOptions, TagImageOptions};
+use data_encoding::HEXLOWER;
+use serde::{Deserialize, Serialize};
+use starling_wire::{Container, ImageId, Pull, StaticHash, TaskId};
+
+use super::engine::{Engine, Trouble};
+use super::image::{find, full_name, image_runs, pull};
+use super::travel::{ImageFacts, made_of};
+use super::{Containers, Shared};
+
+/// The properties of an image that decide which of several images with one name a job runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ImageDetails {
+    /// See [`ImageId::fingerprint`].
+    pub fingerprint: String,
+    /// See [`ImageId::repo_digest`].
+    pub repo_digest: String,
+    /// When the image was built, in RFC 3339 format; empty if unknown.
+    pub created: String,
+    /// When the image was last tagged in this engine, in RFC 3339 format; empty if unknown.
+    pub tagged: String,
+    /// Whether this node fetched the image for a task, as opposed to a user building, loading or pulling it.
+    pub cached: bool,
+    /// The paths at which the image declares volumes.
+    pub volumes: Vec<String>,
+}
+
+impl Containers {
+    /// The image that has this name in the node's engine. None if the engine lacks it or does not answer.
+    pub async fn image_details(&self, name: &str) -> Option<(ImageFacts, ImageDetails)> {
+        let engine = self.shared.engine.borrow().clone()?;
+        let name = full_name(name);
+        let image = find(&engine, &name).await.ok()??;
+        let tagged = image.metadata.clone().and_then(|it| it.last_tag_time);
+        let repo_digest = image.repo_digests.iter().flatten().next();
+        let details = ImageDetails {
+            fingerprint: fingerprint(&image),
+            repo_digest: repo_digest.cloned().unwrap_or_default(),
+            created: image.created.clone().unwrap_or_default(),
+            tagged: tagged.unwrap_or_default(),
+            cached: self.shared.brought.contains(&name, &image),
+            volumes: declared_volumes(&image),
+        };
+        Some((ImageFacts::new(name, image)?, details))
+    }
+}
+
+/// The paths at which an image declares volumes, sorted.
+pub(super) fn declared_volumes(image: &ImageInspect) -> Vec<String> {
+    let config = image.config.as_ref();
+    let mut paths = config.and_then(|it| it.volumes.clone()).unwrap_or_default();
+    paths.sort_unstable();
+    paths
+}
+
+/// Hash of everything in an image that affects its containers. Jobs store it, so the input must never change.
+fn fingerprint(image: &ImageInspect) -> String {
+    let config = image.config.clone().unwrap_or_default();
+    let health = config.healthcheck.unwrap_or_default();
+    let timing = [
+        health.interval,
+        health.timeout,
+        health.retries,
+        health.start_period,
+    ];
+    // One engine omits a value that another reports as empty.
+    let parts = (
+        made_of(image),
+        config.working_dir.unwrap_or_default(),
+        config.stop_signal.unwrap_or_default(),
+        declared_volumes(image),
+        BTreeSet::from_iter(config.exposed_ports.unwrap_or_default()),
+        BTreeMap::from_iter(config.labels.unwrap_or_default()),
+        health.test.unwrap_or_default(),
+        timing.map(Option::unwrap_or_default),
+    );
+    HEXLOWER.encode(&StaticHash::of(&starling_wire::encode(&parts)).0)
+}
+
+/// The recorded image for an engine's architecture. A native image is preferred to one that the CPU can also run.
+pub(super) fn for_arch<'a>(container: &'a Container, arch: &str) -> Option<&'a ImageId> {
+    let ids = container.resolved.ids.iter();
+    let runnable = ids.filter(|id| image_runs(&id.arch, arch));
+    runnable.max_by_key(|id| id.arch == arch)
+}
+
+fn is_wanted(image: &ImageInspect, wanted: &ImageId) -> bool {
+    image.id.as_ref() == Some(&wanted.id) || fingerprint(image) == wanted.fingerprint
+}
+
+/// The recorded image, and the reference by which the engine knows it: `name` if that still fits, else its ID.
+pub(super) async fn locate(
+    engine: &Engine,
+    name: &str,
+    wanted: &ImageId,
+) -> Result<Option<(String, ImageInspect)>, Trouble> {
+    let at = async |reference: &str| {
+        let image = find(engine, reference).await?;
+        let image = image.filter(|image| is_wanted(image, wanted));
+        Ok::<_, Trouble>(image.map(|image| (reference.to_owned(), image)))
+    };
+    for reference in [name, &wanted.id] {
+        if let Some(found) = at(reference).await? {
+            return Ok(Some(found));
+        }
+    }
+    // An engine with another kind of image store knows the image by another ID.
+    let all = engine.docker.list_images(None::<ListImagesOptions>).await;
+    for image in all.map_err(|error| Trouble::of("listing images: ", &error))? {
+        if let Some(found) = at(&image.id).await? {
+            return Ok(Some(found));
+        }
+    }
+    Ok(None)
+}
+
+/// Fetches the recorded image from another node, or else from its registry if the pull policy allows that.
+pub(super) async fn fetch(
+    shared: &Shared,
+    engine: &Engine,
+    (name, wanted): (&str, &ImageId),
+    policy: Pull,
+    task: TaskId,
+) -> Result<(), Trouble> {
+    let mut problems = Vec::new();
+    if let Some(source) = shared.source.get() {
+        let _turn = shared.pulls.acquire().await;
+        let copied = source.bring_by_id(name, &wanted.id, task).await;
+        problems.extend(copied.err());
+    }
+    let mut found = locate(engine, name, wanted).await?;
+    if found.is_none() && policy != Pull::Never {
+        // Pulling by name must not take the tag from an image that a user put here.
+        let reference = match &*wanted.repo_digest {
+            "" => find(engine, name).await?.is_none().then_some(name),
+            digest => Some(digest),
+        };
+        if let Some(reference) = reference {
+            match pull(shared, engine, reference).await {
+                Ok(()) => found = locate(engine, name, wanted).await?,
+                Err(Trouble::Refused(problem)) => problems.push(problem),
+                Err(silence) => return Err(silence),
+            }
+        }
+    }
+    let Some((reference, image)) = found else {
+        if problems.is_empty() {
+            problems.push("no reachable node has it".to_owned());
+        }
+        return Err(Trouble::Refused(format!(
+            "image {name} ({}) is not on this node: {}; `starling apply` deploys the image that has this name now",
+            short(&wanted.id),
+            problems.join("; ")
+        )));
+    };
+    let is_tagged = reference == name || tag(shared, engine, name, &reference).await?;
+    let key = if is_tagged { name } else { &reference };
+    shared.brought.note(key, &image);
+    shared.brought.trim(engine).await;
+    Ok(())
+}
+
+/// Gives a fetched image its name, unless a user has given that name to another image. Returns whether it did.
+async fn tag(shared: &Shared, engine: &Engine, name: &str, id: &str) -> Result<bool, Trouble> {
+    let current = find(engine, name).await?;
+    let is_free = current.is_none_or(|image| shared.brought.contains(name, &image));
+    let Some((repository, tag)) = name.rsplit_once(':').filter(|_| is_free) else {
+        return Ok(false);
+    };
+    let options = TagImageOptions {
+        repo: Some(repository.to_owned()),
+        tag: Some(tag.to_owned()),
+    };
+    let tagged = engine.docker.tag_image(id, Some(options)).await;
+    tagged.map_err(|error| Trouble::of(&format!("tagging image {name}: "), &error))?;
+    Ok(true)
+}
+
+/// An image ID as `docker images` shows it.
+fn short(id: &str) -> &str {
+    let hex = id.trim_start_matches("sha256:");
+    hex.get(..12).unwrap_or(hex)
+}
+
+#[cfg(test)]
+mod tests {
+    use bollard::models::ImageConfig;
+
+    use super::*;
+
+    #[test]
+    fn the_fingerprint_covers_the_configuration_but_not_the_id() {
+        let image = |id: &str, config| ImageInspect {
+            id: Some(id.into()),
+            config: Some(config),
+            ..ImageInspect::default()
+        };
+        let plain = fingerprint(&image("sha256:config", ImageConfig::default()));
+        let empty = ImageConfig {
+            working_dir: Some(String::new()),
+            labels: Some([].into()),
+            volumes: Some(Vec::new()),
+            ..ImageConfig::default()
+        };
+        assert_eq!(fingerprint(&image("sha256:manifest", empty)), plain);
+        let changes: [fn(&mut ImageConfig); 4] = [
+            |config| config.working_dir = Some("/app".into()),
+            |config| config.labels = Some([("version".into(), "2".into())].into()),
+            |config| config.volumes = Some(vec!["/db".into()]),
+            |config| config.env = Some(vec!["A=1".into()]),
+        ];
+        for change in changes {
+            let mut config = ImageConfig::default();
+            change(&mut config);
+            assert_ne!(fingerprint(&image("sha256:config", config)), plain);
+        }
+    }
+
+    #[test]
+    fn a_node_runs_the_image_for_its_architecture() {
+        let mut container = Container::default();
+        for arch in ["amd64", "386", "arm"] {
+            let mut id = ImageId::default();
+            arch.clone_into(&mut id.arch);
+            container.resolved.ids.push(id);
+        }
+        let chosen = |arch| for_arch(&container, arch).map(|id| id.arch.as_str());
+        assert_eq!(chosen("amd64"), Some("amd64"));
+        assert_eq!(chosen("arm64"), Some("arm"));
+        assert_eq!(chosen("riscv64"), None);
+    }
+}
