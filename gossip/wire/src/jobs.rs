@@ -182,7 +182,7 @@ impl From<&JobSpec> for Ask {
             need: spec.need,
             class: ClassId::of(&spec.class_name()),
             max_slowdown: spec.max_slowdown,
-            ports: spec.ports().to_vec(),
+            ports: spec.required_ports(),
         }
     }
 }
@@ -538,6 +538,16 @@ pub enum JobMessage {
     /// My group is full, and you are not in it: tell and ask other scouts.
     #[serde(rename = "gf")]
     GroupFull,
+    /// The sender is draining or leaving, and asks the owner to replace these replicas. The list replaces the previous one.
+    #[serde(rename = "ev")]
+    Evacuate {
+        /// The placements to move.
+        #[serde(rename = "t")]
+        tasks: Vec<(TaskId, Epoch)>,
+        /// Whether the sender is shutting down, so that replicas are stopped even if they cannot be replaced.
+        #[serde(rename = "u", default, skip_serializing_if = "std::ops::Not::not")]
+        urgent: bool,
+    },
     /// Asks for the active runs of a scheduled job, including those of its earlier versions.
     #[serde(rename = "rf")]
     FindRuns {

@@ -1,6 +1,8 @@
 //! What a job says of services: which it talks to, and at which ports it is reached itself.
 
+use crate::container::Port;
 use crate::job::{JobSpec, SpecError};
+use crate::update::Order;
 
 /// The most services that a job may name, and the most ports.
 const MAX_LISTED: usize = 32;
@@ -8,6 +10,42 @@ const MAX_LISTED: usize = 32;
 const MAX_NAME: usize = 256;
 
 impl JobSpec {
+    /// The ports that each task reserves on its node: [`JobSpec::ports`], and the ports of `expose`, `ready`, `health` and
+    /// `publish` if the task uses the node's network.
+    pub fn reserved_ports(&self) -> Vec<Port> {
+        let mut ports = self.ports().to_vec();
+        let container = self.container.as_deref();
+        if self.vm.is_some() || container.is_some_and(|container| !container.runtime.host_network) {
+            return ports;
+        }
+        let ready = self.ready.iter().map(|ready| ready.port);
+        let health = self.health.iter().map(|health| health.port);
+        let published = self.publish.iter().map(|published| published.port);
+        let listening = self.expose.iter().copied().chain(ready).chain(health);
+        for number in listening.chain(published).filter(|number| *number != 0) {
+            let port = Port {
+                host: number,
+                inside: number,
+                ..Port::default()
+            };
+            if !ports.contains(&port) {
+                ports.push(port);
+            }
+        }
+        ports
+    }
+
+    /// The reserved ports that must be free on a node. An update with the explicit order start-first may listen beside its
+    /// predecessor, as programs do that set `SO_REUSEPORT`.
+    pub fn required_ports(&self) -> Vec<Port> {
+        let order = self.update.as_ref().map(|update| update.order);
+        if self.replaces.is_some() && order == Some(Order::StartFirst) {
+            self.ports().to_vec()
+        } else {
+            self.reserved_ports()
+        }
+    }
+
     pub(crate) fn check_services(&self) -> Result<(), SpecError> {
         let is_process = self.container.is_none() && self.vm.is_none();
         let service = |problem: String| {

@@ -3,6 +3,7 @@
 
 mod learn;
 mod messages;
+mod replicas;
 mod volume_copies;
 mod volumes;
 

@@ -7,6 +7,7 @@
 mod check;
 mod claims;
 mod cpu;
+mod evacuation;
 mod found;
 mod leases;
 mod leaving;
@@ -162,7 +163,8 @@ pub(crate) struct Host {
     /// The disk takes no writes: what a task needs cannot be kept.
     storage_fails: bool,
     drain_deadline: Option<Time>,
-    leaving: Option<Time>,
+    evacuation: evacuation::Evacuation,
+    leaving: Option<leaving::Leave>,
     left: bool,
 }
 
@@ -229,6 +231,7 @@ impl Host {
         self.since = ctx.now;
         self.draining = draining;
         self.drain_deadline = drain_deadline.filter(|_| draining);
+        self.evacuation.next = self.drain_deadline.map(|_| ctx.now);
         let (placements, found) = known_placements(rows, executor, ctx);
         for (task, (row, held)) in placements {
             let stage = Stage::restored(held);
@@ -397,7 +400,9 @@ impl Host {
         }
         self.timeout_tick(ctx);
         self.lease_tick(ctx);
-        self.drain_tick(ctx);
+        if self.evacuation.next.is_some_and(|at| at <= ctx.now) {
+            self.evacuate(ctx);
+        }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Time> {
@@ -411,8 +416,7 @@ impl Host {
             self.leases.next_deadline(),
             self.slowdown.next_deadline(),
             self.timeouts.first().map(|(at, ..)| *at),
-            self.drain_deadline,
-            self.leaving.filter(|_| !self.left),
+            self.evacuation.next,
         ]
         .into_iter()
         .flatten()
@@ -457,6 +461,7 @@ impl Host {
             since: held.since,
             runs: matches!(held.stage(), Stage::Running | Stage::Stopping),
             ready: *held.stage() == Stage::Running
+                && !self.evacuation.is_withdrawn(*task, held.epoch)
                 && can_work(is_checked(&task.job), held.ready, held.health),
             cpu: held.cpu.recent.map(|recent| CpuUse {
                 millis: held.cpu.used(),

@@ -24,6 +24,7 @@ mod knowledge;
 pub mod lease;
 mod need;
 mod owner;
+mod replicas;
 mod saved;
 pub mod schedule;
 mod scout;

@@ -16,7 +16,7 @@ pub(crate) fn need_of(spec: &JobSpec) -> Need<'_> {
 /// Whether only a host can tell if a task fits: which ports are taken, and which volumes are there, is not known of
 /// others.
 pub(crate) fn asks_hosts(spec: &JobSpec) -> bool {
-    !spec.ports().is_empty() || spec.binding_volumes().next().is_some()
+    !spec.reserved_ports().is_empty() || spec.binding_volumes().next().is_some()
 }
 
 /// How many times as long as alone a task may take; 0 is open.

@@ -11,6 +11,7 @@ mod grants;
 mod handover;
 mod leadership;
 mod merge;
+mod moves;
 mod offers;
 mod owner_set;
 mod partitions;
@@ -121,6 +122,8 @@ enum Timer {
     Update(JobId),
     /// More or fewer tasks of a job may have a place.
     Fill(JobId),
+    /// Replicas that are being moved may make their next step.
+    Moves,
 }
 
 /// This node as an owner of jobs.
@@ -145,6 +148,7 @@ pub(crate) struct Owner {
     scheduled: BTreeSet<JobId>,
     runs: RunLookups,
     updates: Updates,
+    moves: moves::Moves,
     /// How it stands with what jobs wait for that are to start after others.
     prerequisites: BTreeMap<JobId, Prerequisites>,
     requests: u64,
@@ -215,6 +219,7 @@ impl Default for Owner {
             scheduled: BTreeSet::new(),
             runs: RunLookups::default(),
             updates: Updates::default(),
+            moves: moves::Moves::default(),
             prerequisites: BTreeMap::new(),
             requests: 0,
             open_tasks: 0,
@@ -298,6 +303,7 @@ impl Owner {
             JobMessage::Lease { round, tasks } => self.on_lease(from, round, tasks, ctx),
             JobMessage::Released(tasks) => self.on_released(from, &tasks, ctx.now),
             JobMessage::Disown(jobs) => self.on_disown(from, &jobs, ctx),
+            JobMessage::Evacuate { tasks, urgent } => self.on_evacuate(from, tasks, urgent, ctx),
             JobMessage::Found(tasks) => self.on_found(from, &tasks),
             JobMessage::Places { request, items, .. } => self.on_places(from, request, &items, ctx),
             JobMessage::Await {
@@ -342,6 +348,7 @@ impl Owner {
                 Timer::RunLookup(job) => self.end_lookup(job, ctx),
                 Timer::Update(job) => self.on_update_due(job, ctx),
                 Timer::Fill(job) => self.fill(job, ctx),
+                Timer::Moves => self.on_moves_due(ctx),
             }
         }
     }

@@ -85,6 +85,7 @@ impl Engine {
             | JobMessage::Released(_)
             | JobMessage::Disown(_)
             | JobMessage::Found(_)
+            | JobMessage::Evacuate { .. }
             | JobMessage::Await { .. }
             | JobMessage::Awaited { .. }
             | JobMessage::Places { .. } => {

@@ -149,7 +149,7 @@ impl Host {
         if ctx.volumes.is_reserved(spec, ctx.now)
             || self.held.len() >= MAX_HELD
             || !spec.need.fits(&self.free_for(owner, &fixed.capacity))
-            || self.ports.taken(spec.ports()) != 0
+            || self.ports.taken(&spec.required_ports()) != 0
         {
             return Err(Refusal::Full);
         }

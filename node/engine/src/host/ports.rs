@@ -8,14 +8,15 @@ use starling_wire::{JobSpec, Port, TaskId};
 /// The placements that are not over and take ports of the node.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
-    held: BTreeMap<TaskId, Arc<JobSpec>>,
+    held: BTreeMap<TaskId, Vec<Port>>,
 }
 
 impl Ports {
     /// A placement is held; what it runs may not be known.
     pub(super) fn begin(&mut self, task: TaskId, spec: Option<&Arc<JobSpec>>) {
-        if let Some(spec) = spec.filter(|spec| !spec.ports().is_empty()) {
-            self.held.insert(task, Arc::clone(spec));
+        let ports = spec.map(|spec| spec.reserved_ports());
+        if let Some(ports) = ports.filter(|ports| !ports.is_empty()) {
+            self.held.insert(task, ports);
         }
     }
 
@@ -27,7 +28,7 @@ impl Ports {
     /// The first of these that is taken; 0 if none is.
     pub(super) fn taken(&self, wanted: &[Port]) -> u16 {
         let held = |port: &&Port| {
-            let mut held = self.held.values().flat_map(|spec| spec.ports());
+            let mut held = self.held.values().flatten();
             held.any(|held| held.bars(port))
         };
         wanted.iter().find(held).map_or(0, |port| port.host)

@@ -224,6 +224,7 @@ impl Owner {
     /// Another acts for a job, or it is forgotten.
     pub(super) fn forget_duplicates_of(&mut self, job: JobId) {
         self.duplicates.retain(|(_, id), _| id.job != job);
+        self.moves.forget_job(job);
     }
 
     /// Halts may have got lost.

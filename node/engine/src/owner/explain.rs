@@ -26,7 +26,7 @@ pub(super) fn room_in_words(spec: &JobSpec) -> String {
         }
     }
     words.extend(
-        spec.ports()
+        spec.reserved_ports()
             .iter()
             .map(|port| format!("port {}", port.host)),
     );

@@ -46,7 +46,7 @@ impl Owner {
         else {
             return true;
         };
-        if !self.is_free_to_pass(id, next, ctx) {
+        if self.is_moving(job, ctx.now) || !self.is_free_to_pass(id, next, ctx) {
             return false;
         }
         let Some(job) = self.jobs.get(&id) else {

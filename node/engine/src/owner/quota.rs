@@ -5,16 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_wire::job::MAX_COUNT;
-use starling_wire::{JobId, Restart, SpecError, TaskId};
+use starling_wire::{JobId, SpecError, TaskId};
 
 use super::{Owner, Timer};
 use crate::context::Ctx;
 use crate::effect::{CommandError, Reply};
 use crate::job::{Job, JobState, Task, TaskState};
+use crate::replicas::{CONNECTION_DRAIN, is_service};
 use crate::saved;
-
-/// For so long a task goes on that is to give its place up, so that it gets no new work when it ends.
-const DRAIN: Duration = Duration::from_secs(2);
 
 impl Owner {
     /// How many tasks of a job may have a place; none if all may.
@@ -83,8 +81,10 @@ impl Owner {
             }
         }
         let key = job.key();
-        let idle = tasks.idle.iter().copied().take(more);
-        self.queue.extend(key, idle);
+        // A replica that is being moved keeps its index.
+        let mut idle = tasks.idle.clone();
+        idle.sort_by_key(|index| !self.moves.contains(job.task_id(*index)));
+        self.queue.extend(key, idle.into_iter().take(more));
     }
 
     fn take_places(&mut self, id: JobId, tasks: &Places, fewer: usize, ctx: &mut Ctx<'_>) {
@@ -105,7 +105,7 @@ impl Owner {
                 continue;
             };
             let drain = match task.ready_since {
-                Some(_) => DRAIN,
+                Some(_) => CONNECTION_DRAIN,
                 None => Duration::ZERO,
             };
             task.leaves_at = Some(ctx.now + drain);
@@ -116,7 +116,7 @@ impl Owner {
         }
     }
 
-    /// Gives a service more or fewer tasks. Those that stay are left alone.
+    /// Gives a service more or fewer tasks. Those that stay are left alone, and those that have ended run again.
     pub(crate) fn scale(
         &mut self,
         id: JobId,
@@ -132,7 +132,7 @@ impl Owner {
             });
         }
         let wrong = |problem: &str, remedy: String| Err(SpecError::new("count", problem, remedy));
-        if job.spec.restart != Restart::Always || job.spec.schedule.is_some() {
+        if !is_service(&job.spec) {
             wrong(
                 "only services can be scaled, whose tasks are always started again",
                 "submit a job with as many tasks as are wanted".to_owned(),
@@ -160,11 +160,31 @@ impl Owner {
         let mut scale = job.scale;
         (scale.version, scale.count) = (scale.version.saturating_add(1), count);
         let others = job.owners.clone();
+        self.restore_replicas(id, ctx);
         self.rescale(id, scale, ctx);
         for owner in others.into_iter().filter(|owner| *owner != ctx.me) {
             self.replicator.state(owner, id, None);
         }
         Ok(Reply::Done)
+    }
+
+    /// Reopens the tasks of a service that have ended for good: an earlier version stopped them, or they used up their
+    /// attempts.
+    fn restore_replicas(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
+        let Some(job) = self.jobs.get_mut(&id).filter(|job| job.counts.ended() > 0) else {
+            return;
+        };
+        let mut restored = Vec::new();
+        for index in 0..job.len() {
+            if let Some(task) = job.task_mut(index).filter(|task| task.state.is_over()) {
+                (task.halting, task.attempts, task.short_runs) = (false, 0, 0);
+                let generation = task.generation.saturating_add(1);
+                job.begin_generation(index, generation);
+                restored.push(index);
+            }
+        }
+        ctx.fx.saves.push(saved::save_job(job));
+        self.reopen(id, &restored, ctx);
     }
 
     /// A job is to have another number of tasks, as somebody here or another owner says.

@@ -87,6 +87,9 @@ impl Owner {
         if ends {
             self.duplicate_ended(from, id, epoch, ctx.now);
         }
+        if let Some(note) = self.report_outgoing(from, &report, ctx.now) {
+            return note;
+        }
         let Some(job) = self.jobs.get(&id.job) else {
             return unwanted;
         };

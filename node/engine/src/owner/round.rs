@@ -12,11 +12,10 @@ use starling_placement::{
     Answer, Decision, Miss, Need, NodeLoad, Plan, Rule, best, could_ever, feasible, plan, share,
 };
 use starling_wire::jobs::Ask;
-use starling_wire::{JobId, NodeId, Port, Time};
+use starling_wire::{JobId, NodeId, Time};
 
 use super::candidates::{facts_of, known, look};
 use super::explain::{self, explain, kept_off, room_in_words};
-use super::placement_index::PlacementIndex;
 use super::queue::Key;
 use super::volumes::Binding;
 use super::{Owner, Timer};
@@ -246,9 +245,23 @@ impl Owner {
         view
     }
 
-    /// Whether others are tried first for a job: its tasks, or other jobs, failed on the node one after the other.
-    pub(super) fn avoids(&self, job: &Job, node: &NodeId, now: Time) -> bool {
-        job.shuns(node, now) || self.failing.avoids(node, now)
+    /// A port of a job that a task which this owner placed on `node` has reserved.
+    pub(super) fn port_taken(&self, job: &Job, node: &NodeId) -> Option<u16> {
+        let (reserved, required) = (job.spec.reserved_ports(), job.spec.required_ports());
+        if reserved.is_empty() {
+            return None;
+        }
+        self.placements.at(node).find_map(|task| {
+            let held = self.jobs.get(&task.job)?.spec.reserved_ports();
+            let is_predecessor = job.spec.replaces == Some(task.job);
+            let mut wanted = if is_predecessor {
+                required.iter()
+            } else {
+                reserved.iter()
+            };
+            let taken = wanted.find(|port| held.iter().any(|held| held.bars(port)));
+            taken.map(|port| port.host)
+        })
     }
 
     /// The members of a `view` that a round for at most `most` tasks is planned over, those that are left out because
@@ -264,23 +277,28 @@ impl Owner {
         ctx: &Ctx<'a>,
     ) -> (Vec<Known<'a, NodeId>>, Vec<(NodeId, Miss)>, u32) {
         let mut port_conflicts = Vec::new();
-        let ports = job.spec.ports();
-        if !ports.is_empty() {
-            view.retain(|known| {
-                let port = port_taken(&self.placements, &self.jobs, &known.node, ports);
-                port_conflicts.extend(port.map(|port| (known.node, Miss::Port(port))));
-                port.is_none()
+        view.retain(|known| {
+            let port = self.port_taken(job, &known.node);
+            port_conflicts.extend(port.map(|port| (known.node, Miss::Port(port))));
+            port.is_none()
+        });
+        prefer(&mut view, need, |known| !job.shuns(&known.node, ctx.now));
+        // Hosts do not check the ports that a job may share with its predecessor, so this owner places one task at a time.
+        let shares_ports = job.spec.required_ports() != job.spec.reserved_ports();
+        if shares_ports {
+            prefer(&mut view, need, |known| {
+                let mut tasks = self.placements.at(&known.node);
+                feasible(need, &known.facts, &known.load).is_ok()
+                    && tasks.all(|task| job.spec.replaces != Some(task.job))
             });
         }
-        let able = |known: &Known<'_, NodeId>| could_ever(need, &known.facts).is_ok();
-        let fails = |known: &Known<'_, NodeId>| self.avoids(job, &known.node, ctx.now);
-        if view.iter().any(|known| able(known) && !fails(known)) {
-            view.retain(|known| !fails(known));
-        }
-        let one_by_one = Self::spread_replicas(job, need, &mut view);
-        let is_new = |known: &Known<'_, NodeId>| !asked.contains(&known.node);
-        if !asked.is_empty() && view.iter().any(|known| able(known) && is_new(known)) {
-            view.retain(is_new);
+        let one_by_one = Self::spread_replicas(job, need, &mut view) || shares_ports;
+        // Failures of other jobs only break ties between the nodes that spread the replicas best.
+        prefer(&mut view, need, |known| {
+            !self.failing.avoids(&known.node, ctx.now)
+        });
+        if !asked.is_empty() {
+            prefer(&mut view, need, |known| !asked.contains(&known.node));
         }
         let most = if one_by_one { 1 } else { most };
         (view, port_conflicts, most)
@@ -444,20 +462,19 @@ impl Owner {
     }
 }
 
-/// The first of these ports that a task which this node placed on `node` holds.
-fn port_taken(
-    placements: &PlacementIndex,
-    jobs: &BTreeMap<JobId, Job>,
-    node: &NodeId,
-    ports: &[Port],
-) -> Option<u16> {
-    let tasks = placements.at(node);
-    let specs = tasks.filter_map(|task| Some(&jobs.get(&task.job)?.spec));
-    let held: Vec<&Port> = specs.flat_map(|spec| spec.ports()).collect();
-    let taken = ports
+/// Keeps only the preferred nodes, if one of them could run the task.
+fn prefer(
+    view: &mut Vec<Known<'_, NodeId>>,
+    need: &Need<'_>,
+    is_preferred: impl Fn(&Known<'_, NodeId>) -> bool,
+) {
+    let is_able = |known: &Known<'_, NodeId>| could_ever(need, &known.facts).is_ok();
+    if view
         .iter()
-        .find(|port| held.iter().any(|held| held.bars(port)));
-    taken.map(|port| port.host)
+        .any(|known| is_able(known) && is_preferred(known))
+    {
+        view.retain(is_preferred);
+    }
 }
 
 /// What was answered so far, in the order of asking.

@@ -69,7 +69,8 @@ impl Owner {
         let policy = &ctx.config.policy;
         // Replicas are spread over the zones of all nodes.
         let by_scouts = policy.live && policy.scouts && !asks_hosts(spec);
-        if !by_scouts || (zones::is_spread(spec) && zones::has_several(ctx)) {
+        let is_spread = self.jobs.get(&key.1).is_some_and(zones::is_spread);
+        if !by_scouts || (is_spread && zones::has_several(ctx)) {
             return false;
         }
         let wanted = GROUPS + (tasks / TASKS_A_GROUP) as usize;

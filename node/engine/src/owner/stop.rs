@@ -11,16 +11,25 @@ use crate::context::Ctx;
 use crate::effect::{CommandError, Event, EventKind, Reply};
 use crate::input::Target;
 use crate::invariant::violated;
-use crate::job::{JobState, TaskState};
+use crate::job::{Job, JobState, TaskState};
+use crate::replicas::is_service;
 use crate::saved;
 
 impl Owner {
-    /// Stops a job or a task. A job that is taking another's place takes that one along.
+    /// Stops a job or a task. A job that is taking another's place takes that one along. A stopped replica of a
+    /// service is replaced.
     pub(crate) fn stop(
         &mut self,
         target: Target,
         ctx: &mut Ctx<'_>,
     ) -> Result<Reply, CommandError> {
+        let serves = |job: &Job| is_service(&job.spec) && job.state == JobState::Active;
+        if let Target::Task(task) = target
+            && self.jobs.get(&task.job).is_some_and(serves)
+        {
+            self.stoppable_task(task)?;
+            return self.replace_task(task, ctx);
+        }
         if let Target::Job(id) = target {
             for other in self.stops_with(id) {
                 // One that is over by now needs no stop.
@@ -162,14 +171,15 @@ impl Owner {
     /// The placements that are told to end, now or in a moment.
     pub(crate) fn leaving(&self) -> impl Iterator<Item = (TaskId, Epoch)> {
         let jobs = self.halting.iter().filter_map(|id| self.jobs.get(id));
-        jobs.flat_map(|job| {
+        let halting = jobs.flat_map(|job| {
             let all = job.state == JobState::Stopping;
             let tasks = (0..).zip(&job.tasks);
             let leaving = tasks.filter(move |(_, task)| {
                 task.state.is_placed() && (all || task.halting || task.leaves_at.is_some())
             });
             leaving.map(|(index, task)| (job.task_id(index), task.epoch))
-        })
+        });
+        halting.chain(self.moves.withdrawn())
     }
 
     /// Tells the hosts of a job's halting tasks to stop them, until all have ended.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use rand::RngExt;
-use starling_gossip::MemberState;
 use starling_placement::{NodeFacts, could_ever};
 use starling_wire::copies::{MAX_COPIES, MAX_OWNERS};
 use starling_wire::jobs::JobMessage;
@@ -288,14 +287,11 @@ pub(super) const fn most_held_tasks(ctx: &Ctx<'_>) -> usize {
     ctx.config.max_tasks.saturating_mul(2)
 }
 
-/// Refuses what no node here could ever hold, with each node's reason.
+/// Refuses a job that no known node could ever hold, with each node's reason. A node that is offline may return.
 fn check_possible(spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), CommandError> {
     let need = need_of(spec);
     let mut misses = Vec::new();
     for member in ctx.gossip.members() {
-        if matches!(member.state, MemberState::Dead | MemberState::Left) {
-            continue;
-        }
         let Some(fixed) = member.fixed else { continue };
         let facts = NodeFacts {
             capacity: fixed.capacity,

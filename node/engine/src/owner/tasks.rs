@@ -54,9 +54,10 @@ impl Owner {
         let Some(task) = job.task_mut(id.index) else {
             return violated!("{id} is given up, and there is no such task");
         };
-        let detail = match task.leaves_at {
-            Some(_) => "it made room for an update, or is not wanted any more".to_owned(),
-            None => outcome.to_string(),
+        let detail = match (task.leaves_at, self.moves.reason(id, task.epoch)) {
+            (Some(_), _) => "it made room for an update, or is not wanted any more".to_owned(),
+            (None, Some(reason)) => reason.to_owned(),
+            (None, None) => outcome.to_string(),
         };
         tell(
             ctx,

@@ -69,6 +69,7 @@ impl Owner {
     pub(crate) fn node_gone(&mut self, node: NodeId, ctx: &mut Ctx<'_>) {
         self.claims.forget_node(node);
         self.forget_duplicates_at(node);
+        self.forget_moves_at(node);
         let left = ctx.gossip.state(&node) == Some(MemberState::Left);
         let since = self.absent.get(&node).copied().unwrap_or(ctx.now);
         let patience = self.losses.patience(&node, ctx.now);
@@ -126,7 +127,7 @@ impl Owner {
     }
 
     /// A task's place is given up unseen.
-    fn displace(&mut self, id: TaskId, node: NodeId, ctx: &mut Ctx<'_>) {
+    pub(super) fn displace(&mut self, id: TaskId, node: NodeId, ctx: &mut Ctx<'_>) {
         self.unindex(Some(node), id);
         let Some(task) = self
             .task_mut(id)
@@ -161,7 +162,7 @@ impl Owner {
 }
 
 /// Remembers a placement that may come back.
-fn remember_orphaned(task: &mut Task, node: NodeId, epoch: Epoch) {
+pub(super) fn remember_orphaned(task: &mut Task, node: NodeId, epoch: Epoch) {
     task.orphaned.retain(|(other, _)| *other != node);
     if task.orphaned.len() == MAX_ORPHANED {
         task.orphaned.remove(0);

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_placement::plan::Known;
 use starling_placement::{Need, feasible};
-use starling_wire::{JobSpec, NodeId, Restart};
+use starling_wire::{NodeId, Restart};
 
 use super::Owner;
 use crate::context::Ctx;
-use crate::job::Job;
+use crate::job::{Job, Task};
 
 /// The label that names what fails together.
 const ZONE: &str = "zone";
@@ -68,8 +68,8 @@ pub(super) fn are_several(able: &[NodeId], ctx: &Ctx<'_>) -> bool {
 }
 
 /// Whether a job's replicas are placed one at a time, each where there are the fewest.
-pub(super) fn is_spread(spec: &JobSpec) -> bool {
-    spec.restart == Restart::Always && (2..=MAX_REPLICAS).contains(&spec.count)
+pub(super) fn is_spread(job: &Job) -> bool {
+    job.spec.restart == Restart::Always && (2..=MAX_REPLICAS).contains(&job.wanted())
 }
 
 /// Whether the cluster has several zones.
@@ -88,7 +88,7 @@ impl Owner {
         need: &Need<'_>,
         view: &mut Vec<Known<'_, NodeId>>,
     ) -> bool {
-        if !is_spread(&job.spec) {
+        if !is_spread(job) {
             return false;
         }
         // A node without one is its own.
@@ -105,7 +105,9 @@ impl Owner {
         if zones.len() < 2 {
             return false;
         }
-        for task in job.tasks.iter().filter(|task| !task.state.is_over()) {
+        // A task that has lost its place still names its last node.
+        let occupies = |task: &&Task| task.state.is_placed() || task.retry_node.is_some();
+        for task in job.tasks.iter().filter(occupies) {
             let at = view.iter().find(|known| Some(known.node) == task.node);
             if let Some(count) = at.and_then(|known| zones.get_mut(&zone_of(known))) {
                 *count += 1;

@@ -1,0 +1,44 @@
+//! Rules for moving the replicas of a service, shared by hosts and owners.
+
+use std::time::Duration;
+
+use starling_gossip::MemberState;
+use starling_placement::could_ever;
+use starling_placement::plan::Known;
+use starling_wire::{JobSpec, NodeId, Restart};
+
+use crate::context::Ctx;
+use crate::need::need_of;
+use crate::owner::known;
+
+/// Time between a task's removal from service and its stop, in which open connections finish.
+pub(crate) const CONNECTION_DRAIN: Duration = Duration::from_secs(2);
+
+/// Whether a job is a service: its tasks are replicas that run until the job is stopped.
+pub(crate) fn is_service(spec: &JobSpec) -> bool {
+    spec.restart == Restart::Always && spec.schedule.is_none()
+}
+
+/// Whether clients may connect to a job's tasks. A container or VM can listen on ports that the job does not list.
+pub(crate) fn takes_connections(spec: &JobSpec) -> bool {
+    spec.container.is_some()
+        || spec.vm.is_some()
+        || !spec.publish.is_empty()
+        || !spec.proxy_protocol.is_empty()
+        || !spec.reserved_ports().is_empty()
+}
+
+/// The nodes other than `from` that accept tasks and meet a job's constraints, whether or not they have room now.
+pub(crate) fn destinations<'a>(
+    spec: &'a JobSpec,
+    from: NodeId,
+    ctx: &Ctx<'a>,
+) -> impl Iterator<Item = Known<'a, NodeId>> + use<'a> {
+    let (gossip, need) = (ctx.gossip, need_of(spec));
+    let members = gossip.members().filter(move |member| {
+        member.node != from && member.state == MemberState::Alive && !member.load.draining
+    });
+    members
+        .filter_map(known)
+        .filter(move |known| could_ever(&need, &known.facts).is_ok())
+}
