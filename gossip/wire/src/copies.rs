@@ -33,6 +33,9 @@ pub struct JobHead {
     /// When it was taken, by its taker's clock.
     #[serde(rename = "b")]
     pub submitted: Time,
+    /// For an update, the first version of its service. Owners before protocol 7 drop this field.
+    #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
+    pub first_version: Option<JobId>,
 }
 
 /// How a task ended for good.

@@ -500,6 +500,9 @@ pub enum JobMessage {
         #[serde(rename = "i")]
         items: Vec<(u32, bool)>,
     },
+    /// Reports or requests the current versions of services. Since protocol 7.
+    #[serde(rename = "uv")]
+    Versions(crate::update::Versions),
     /// These are copies of volumes.
     #[serde(rename = "vc")]
     VolumeCopies(Vec<VolumeCopy>),

@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::ids::JobId;
 use crate::job::{MAX_COUNT, SpecError};
 use crate::newer::extensible;
+use crate::time::Time;
 
 /// The longest time that an update may name, in milliseconds: a day.
 pub const MAX_SPAN_MS: u64 = 24 * 3_600_000;
@@ -126,6 +128,66 @@ pub struct UpdateProgress {
     /// Whether it has taken the whole place.
     #[serde(rename = "c", skip_serializing_if = "std::ops::Not::not")]
     pub complete: bool,
+}
+
+/// Maximum number of versions in a [`Versions`] message.
+pub const MAX_VERSIONS: usize = 256;
+
+/// The current version of a service, according to its acting owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ServiceVersion {
+    /// The service, identified by its first version.
+    #[serde(rename = "s")]
+    pub service: JobId,
+    /// The version.
+    #[serde(rename = "j")]
+    pub job: JobId,
+    /// Submit time of the version. It is later than that of every version that it descends from.
+    #[serde(rename = "b")]
+    pub submitted: Time,
+}
+
+impl ServiceVersion {
+    /// Version `job` of `service`.
+    pub const fn new(service: JobId, job: JobId, submitted: Time) -> Self {
+        Self {
+            service,
+            job,
+            submitted,
+        }
+    }
+}
+
+/// Lets the versions of a service find each other when a partition has given them different owners.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Versions {
+    /// Current versions for which the sender acts.
+    #[serde(rename = "c", skip_serializing_if = "Vec::is_empty")]
+    pub current: Vec<ServiceVersion>,
+    /// A service whose current version the receiver should report if it acts for it.
+    #[serde(rename = "w", skip_serializing_if = "Option::is_none")]
+    pub wanted: Option<JobId>,
+}
+
+impl Versions {
+    /// Reports current versions.
+    pub const fn report(current: Vec<ServiceVersion>) -> Self {
+        Self {
+            current,
+            wanted: None,
+        }
+    }
+
+    /// Asks for the current version of a service.
+    pub const fn query(service: JobId) -> Self {
+        Self {
+            current: Vec::new(),
+            wanted: Some(service),
+        }
+    }
 }
 
 /// How many tasks a job is to have, if that was changed after it had been submitted.

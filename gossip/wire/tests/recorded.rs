@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use starling_placement::{ClassId, NodeLoad, Resources};
-use starling_wire::copies::{Acting, JobCopy, JobHead, TaskCopy, TaskEnd};
+use starling_wire::copies::{Acting, JobCopy, TaskCopy, TaskEnd};
 use starling_wire::gossip::{Claim, GossipMessage, Head, Mark, Rumour};
 use starling_wire::job::{Partition, Reconcile};
 use starling_wire::jobs::{Ask, JobMessage, Phase, Progress, Refusal, Report};
@@ -152,12 +152,7 @@ fn copy() -> JobCopy {
         job: task(0).job,
         term: 257,
         actor: Some(node(3)),
-        head: Some(JobHead {
-            spec: spec(),
-            taker: node(1),
-            owners: vec![node(1), node(2)],
-            submitted: Time(5_000_000),
-        }),
+        head: Some(updates::head()),
         stopping: true,
         finished: Some(Time(9_000_000)),
         teller: None,

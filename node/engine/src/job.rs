@@ -109,6 +109,8 @@ pub struct Job {
     pub planned: u64,
     /// How far it is in taking the place of the job that its description names.
     pub update: UpdateProgress,
+    /// For an update, the first version of its service, if known.
+    pub(crate) first_version: Option<JobId>,
     /// How many tasks it is to have, if that was changed.
     pub(crate) scale: Scale,
     /// Grows with each taking up by an owner; the upper part of its tasks' epochs.
@@ -180,6 +182,7 @@ impl Job {
             actor: taker,
             planned: 0,
             update: UpdateProgress::default(),
+            first_version: None,
             scale: Scale::default(),
             term: epoch::FIRST_TERM,
             submitted,

@@ -70,6 +70,7 @@ use replication::Replicator;
 use round::Round;
 use runs::RunLookups;
 use search::Search;
+pub(crate) use tombstones::Tombstone;
 use tombstones::Tombstones;
 use unreachable::Losses;
 use updates::Updates;
@@ -311,6 +312,7 @@ impl Owner {
                 project,
                 items,
             } => self.on_await(from, (job, &project), &items, ctx),
+            JobMessage::Versions(versions) => self.on_versions(from, &versions, ctx),
             JobMessage::Awaited { job, items } => self.on_awaited(from, job, &items),
             _ => {}
         }

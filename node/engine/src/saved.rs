@@ -23,7 +23,7 @@ use crate::effect::Save;
 use crate::epoch::FIRST_TERM;
 use crate::input::HeldTask;
 use crate::job::{Completion, Job, JobState, Task, TaskState};
-use crate::owner::PartitionRecord;
+use crate::owner::{PartitionRecord, Tombstone};
 pub(crate) use origin::held_by;
 pub use origin::{Origin, Stock};
 
@@ -82,6 +82,8 @@ struct JobRow {
     update: UpdateProgress,
     #[serde(default, skip_serializing_if = "Scale::is_original")]
     scale: Scale,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    first_version: Option<JobId>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde hands it over by reference.
@@ -164,7 +166,7 @@ pub(crate) struct Read {
     /// What the held placements run.
     pub(crate) specs: BTreeMap<JobId, JobSpec>,
     /// Jobs that are over and forgotten, and since when.
-    pub(crate) closed: Vec<(JobId, Time)>,
+    pub(crate) closed: Vec<(JobId, Tombstone)>,
     /// What was seen of partitions, oldest first.
     pub(crate) cuts: Vec<PartitionRecord>,
     pub(crate) volumes: Vec<VolumeHome>,
@@ -201,7 +203,11 @@ impl Saved {
                 }
                 (key, Some(b"c/")) => {
                     let id = job_of(key).ok_or(bad_key("closed key"))?;
-                    read.closed.push((id, value_of(value, "closed job")?));
+                    let tombstone = Tombstone {
+                        since: value_of(value, "closed job")?,
+                        is_provisional: key == closed_key(id, true),
+                    };
+                    read.closed.push((id, tombstone));
                 }
                 (_, Some(b"v/")) => read.volumes.push(value_of(value, "home of a volume")?),
                 (_, Some(b"w/")) => read.copies.push(value_of(value, "copy of a volume")?),
@@ -320,6 +326,7 @@ pub(crate) fn save_job(job: &Job) -> Save {
             planned: job.planned,
             update: job.update,
             scale: job.scale,
+            first_version: job.first_version,
         },
     )
 }
@@ -410,12 +417,12 @@ pub(crate) fn save_volume(home: &VolumeHome) -> Save {
 }
 
 /// Remembers that a job is over, without its results.
-pub(crate) fn save_closed(id: JobId, since: Time) -> Save {
-    put(closed_key(id), &since)
+pub(crate) fn save_closed(id: JobId, tombstone: Tombstone) -> Save {
+    put(closed_key(id, tombstone.is_provisional), &tombstone.since)
 }
 
-pub(crate) fn forget_closed(id: JobId) -> Save {
-    remove(closed_key(id))
+pub(crate) fn forget_closed(id: JobId, tombstone: Tombstone) -> Save {
+    remove(closed_key(id, tombstone.is_provisional))
 }
 
 fn job(id: JobId, row: JobRow) -> Job {
@@ -439,6 +446,7 @@ fn job(id: JobId, row: JobRow) -> Job {
         fully_replicated: row.settled,
         planned: row.planned,
         update: row.update,
+        first_version: row.first_version,
         completion: Completion::restored(row.teller),
         ..Job::new(id, row.spec.into(), taker, row.owners, row.submitted)
     };
@@ -499,8 +507,10 @@ fn spec_key(id: JobId) -> Vec<u8> {
     [b"s/".as_slice(), &id.0.to_be_bytes()].concat()
 }
 
-fn closed_key(id: JobId) -> Vec<u8> {
-    [b"c/".as_slice(), &id.0.to_be_bytes()].concat()
+/// Older versions ignore the suffix of a provisional tombstone.
+fn closed_key(id: JobId, is_provisional: bool) -> Vec<u8> {
+    let suffix: &[u8] = if is_provisional { b"p" } else { b"" };
+    [b"c/".as_slice(), &id.0.to_be_bytes(), suffix].concat()
 }
 
 fn task_key(kind: &[u8], id: TaskId) -> Vec<u8> {

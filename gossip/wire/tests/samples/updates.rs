@@ -4,10 +4,39 @@ use std::sync::Arc;
 
 use starling_wire::copies::{JobCopy, JobHead};
 use starling_wire::jobs::{JobMessage, Phase, Report};
-use starling_wire::update::{OnFailure, Order};
-use starling_wire::{HealthCheck, JobId, JobSpec, Readiness, Scale, Update, UpdateProgress};
+use starling_wire::update::{OnFailure, Order, ServiceVersion, Versions};
+use starling_wire::{HealthCheck, JobId, JobSpec, Readiness, Scale, Time, Update, UpdateProgress};
 
-use super::{copy, spec, task};
+use super::{copy, node, spec, task};
+
+/// The head of a job that replaces none.
+pub(crate) fn head() -> JobHead {
+    JobHead {
+        spec: spec(),
+        taker: node(1),
+        owners: vec![node(1), node(2)],
+        submitted: Time(5_000_000),
+        first_version: None,
+    }
+}
+
+/// Added in version 7: the first version of a service, and reports of current versions.
+fn versions() -> [(&'static str, JobMessage); 3] {
+    let head = Some(JobHead {
+        first_version: Some(JobId(5)),
+        ..head()
+    });
+    let items = vec![JobCopy { head, ..copy() }];
+    let current = vec![ServiceVersion::new(JobId(5), JobId(7), Time(9))];
+    [
+        ("copy-first-version", JobMessage::Copy { seq: 3, items }),
+        ("versions", JobMessage::Versions(Versions::report(current))),
+        (
+            "versions-query",
+            JobMessage::Versions(Versions::query(JobId(5))),
+        ),
+    ]
+}
 
 /// One of each.
 pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
@@ -63,8 +92,10 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         heir: false,
     };
     let items = vec![copy];
-    vec![
+    let mut messages = vec![
         ("copy-updating", JobMessage::Copy { seq: 3, items }),
         ("reports-ready", reports),
-    ]
+    ];
+    messages.extend(versions());
+    messages
 }

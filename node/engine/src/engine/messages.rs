@@ -88,6 +88,7 @@ impl Engine {
             | JobMessage::Evacuate { .. }
             | JobMessage::Await { .. }
             | JobMessage::Awaited { .. }
+            | JobMessage::Versions(_)
             | JobMessage::Places { .. } => {
                 owner.message(from, message, &mut ctx);
             }

@@ -110,6 +110,7 @@ impl Owner {
                 taker: job.taker,
                 owners,
                 submitted: job.submitted,
+                first_version: job.first_version,
             }),
             stopping: false,
             finished: None,

@@ -67,6 +67,7 @@ impl Owner {
             self.held_tasks -= job.tasks.len();
             self.co_owners.remove(&job);
             self.updates.remove(&job);
+            self.refill_predecessor(&job.spec, ctx);
             self.prerequisites.remove(&id);
             self.replicator.drop_job(id);
             self.forget_grants(id, ctx);

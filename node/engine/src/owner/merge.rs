@@ -1,5 +1,6 @@
 //! Taking in what another owner tells of a job. Both records become one, whatever came first.
 
+mod progress;
 mod unknown;
 
 use std::collections::BTreeSet;
@@ -86,7 +87,7 @@ impl Owner {
         );
     }
 
-    fn take_copy(&mut self, from: NodeId, copy: JobCopy, ctx: &mut Ctx<'_>) -> Answer {
+    fn take_copy(&mut self, from: NodeId, mut copy: JobCopy, ctx: &mut Ctx<'_>) -> Answer {
         let id = copy.job;
         let actor = copy.actor.unwrap_or(from);
         let known = self.jobs.get(&id).map(|job| job.term);
@@ -94,7 +95,10 @@ impl Owner {
             tracing::warn!(job = %id, ?from, term = copy.term, "a record with an impossible term is ignored");
             return Answer::Nothing;
         }
-        if known.is_none() {
+        if self.overrule_rollback(from, &mut copy, ctx) {
+            return Answer::Owing;
+        }
+        if !self.jobs.contains_key(&id) {
             return self.take_unknown(from, actor, copy, ctx);
         }
         self.merge_wanted(from, &copy, ctx);
@@ -154,53 +158,6 @@ impl Owner {
         self.merge(from, copy, ctx);
         self.forget_foreign(id, ctx);
         answer
-    }
-
-    /// The sender has given up an update that is complete here. It has to hear that before it stops the job, since the
-    /// earlier one is stopped too. Says whether that is so.
-    fn refute_rollback(&mut self, from: NodeId, copy: &JobCopy) -> bool {
-        let is_complete = self
-            .jobs
-            .get(&copy.job)
-            .is_some_and(|job| job.update.complete);
-        let refutes = is_complete && copy.update.given_up && !copy.update.complete;
-        if refutes {
-            self.replicator.state(from, copy.job, None);
-        }
-        refutes
-    }
-
-    /// Another owner may know that the job is to have another number of tasks, and how far an update is.
-    fn merge_wanted(&mut self, from: NodeId, copy: &JobCopy, ctx: &mut Ctx<'_>) {
-        let Some(job) = self.jobs.get_mut(&copy.job) else {
-            return;
-        };
-        let update = job.update.merged(copy.update);
-        let is_further = update != job.update;
-        if is_further {
-            job.update = update;
-            ctx.fx.saves.push(saved::save_job(job));
-            let others = job
-                .owners
-                .iter()
-                .filter(|node| ![ctx.me, from].contains(node));
-            for other in others.filter(|_| job.actor == ctx.me) {
-                self.replicator.state(*other, copy.job, None);
-            }
-        }
-        if update != copy.update && job.actor != ctx.me {
-            // The sender may have taken over without the latest progress.
-            self.replicator.state(from, copy.job, None);
-        }
-        let is_newer = copy.scale > job.scale;
-        if is_further {
-            self.heard_of_update(copy.job, ctx);
-            // How many of its tasks may have a place depends on that.
-            self.fill_soon(copy.job, ctx);
-        }
-        if is_newer {
-            self.rescale(copy.job, copy.scale, ctx);
-        }
     }
 
     /// The sender of a copy knows the same acting owner: it may know newer owners, and may lack the end.

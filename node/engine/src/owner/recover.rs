@@ -130,6 +130,7 @@ impl Owner {
         self.check_owners(ask, ctx);
         self.announce_late(ctx);
         self.release_started(ctx);
+        self.report_versions(ctx);
         self.hand_over(ctx);
         self.auditing = false;
         ctx.fx.saves.extend(self.partitions.news().map(Save::lazy));

@@ -25,6 +25,8 @@ const TASK_BYTES: usize = 112;
 struct Delta {
     head: bool,
     tasks: BTreeSet<u32>,
+    /// In a sent message: whether it reported the job's update as complete.
+    was_complete: bool,
 }
 
 /// A message that was not answered yet.
@@ -182,6 +184,7 @@ impl Owner {
             let mut told = Delta {
                 head: std::mem::take(&mut news.head),
                 tasks: BTreeSet::new(),
+                was_complete: job.update.complete,
             };
             bytes += ITEM_BYTES;
             if told.head {
@@ -272,7 +275,12 @@ impl Owner {
                 self.replicator.all(from, job, true);
             }
             if over.contains(&id) && !job.state.is_over() {
-                self.finished_elsewhere(id, ctx);
+                if job.update.complete && !news.was_complete {
+                    // The peer's tombstone may be provisional.
+                    self.replicator.head(from, id);
+                } else {
+                    self.finished_elsewhere(id, ctx);
+                }
                 continue;
             }
             if !owing.contains(&id) {
@@ -359,6 +367,7 @@ pub(super) fn job_copy(
             taker: job.taker,
             owners: job.owners.clone(),
             submitted: job.submitted,
+            first_version: job.first_version,
         }),
         stopping: job.is_stopping(),
         finished: job.finished,

@@ -76,7 +76,8 @@ impl Owner {
         owners.extend(others.filter(|node| can_own(&spec, node, ctx)));
         // A stand-in that takes an update is none of the earlier job's owners.
         owners.truncate(MAX_OWNERS);
-        let job = Job::new(id, Arc::new(spec), ctx.me, owners, ctx.now);
+        let mut job = Job::new(id, Arc::new(spec), ctx.me, owners, ctx.now);
+        self.continue_lineage(&mut job);
         self.take(job, ctx);
         self.reply_when_stored(request, id, ctx);
         Ok(())

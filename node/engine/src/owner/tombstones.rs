@@ -8,36 +8,48 @@ use starling_wire::{JobId, Time};
 
 use super::{Owner, PartitionLog, PartitionRecord};
 use crate::context::Ctx;
-use crate::effect::Save;
-use crate::job::TaskState;
+use crate::job::{Job, TaskState};
 use crate::saved;
 
 /// The most jobs that are remembered to be over; the oldest are forgotten first.
 const MAX_CLOSED: usize = 1 << 16;
 
+/// A job that is over and forgotten.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Tombstone {
+    pub(crate) since: Time,
+    /// The job was an incomplete update. Another owner may have completed it during a partition.
+    pub(crate) is_provisional: bool,
+}
+
 /// Jobs that are over and forgotten, and since when.
 #[derive(Debug, Default)]
 pub(super) struct Tombstones {
-    since: BTreeMap<JobId, Time>,
+    jobs: BTreeMap<JobId, Tombstone>,
     order: BTreeSet<(Time, JobId)>,
 }
 
 impl Tombstones {
     pub(super) fn contains(&self, job: JobId) -> bool {
-        self.since.contains_key(&job)
+        self.jobs.contains_key(&job)
     }
 
-    fn insert(&mut self, job: JobId, now: Time) -> Option<JobId> {
-        if let Some(before) = self.since.insert(job, now) {
-            self.order.remove(&(before, job));
-        }
-        self.order.insert((now, job));
+    /// Returns the tombstone that is dropped in exchange: the job's previous one, or the oldest.
+    fn insert(&mut self, job: JobId, tombstone: Tombstone) -> Option<(JobId, Tombstone)> {
+        let previous = self.remove(job);
+        self.jobs.insert(job, tombstone);
+        self.order.insert((tombstone.since, job));
         if self.order.len() <= MAX_CLOSED {
-            return None;
+            return previous.map(|previous| (job, previous));
         }
-        let (_, oldest) = self.order.pop_first()?;
-        self.since.remove(&oldest);
-        Some(oldest)
+        let (_, oldest) = *self.order.first()?;
+        Some((oldest, self.remove(oldest)?))
+    }
+
+    fn remove(&mut self, job: JobId) -> Option<Tombstone> {
+        let tombstone = self.jobs.remove(&job)?;
+        self.order.remove(&(tombstone.since, job));
+        Some(tombstone)
     }
 }
 
@@ -45,22 +57,38 @@ impl Owner {
     /// Takes up what an earlier life knew to be over, and saw of partitions.
     pub(crate) fn restore_history(
         &mut self,
-        closed: Vec<(JobId, Time)>,
+        closed: Vec<(JobId, Tombstone)>,
         cuts: Vec<PartitionRecord>,
     ) {
-        for (job, since) in closed {
-            self.tombstones.insert(job, since);
+        for (job, tombstone) in closed {
+            self.tombstones.insert(job, tombstone);
         }
         self.partitions = PartitionLog::restored(cuts);
     }
 
     /// Forgets a job and remembers that there is nothing left to do for it.
     pub(super) fn close(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
-        let oldest = self.tombstones.insert(id, ctx.now);
-        ctx.fx.saves.push(saved::save_closed(id, ctx.now).lazy());
-        let oldest = oldest.map(saved::forget_closed);
-        ctx.fx.saves.extend(oldest.map(Save::lazy));
+        let is_incomplete = |job: &Job| job.spec.replaces.is_some() && !job.update.complete;
+        let tombstone = Tombstone {
+            since: ctx.now,
+            is_provisional: self.jobs.get(&id).is_some_and(is_incomplete),
+        };
+        if let Some((job, dropped)) = self.tombstones.insert(id, tombstone) {
+            ctx.fx.saves.push(saved::forget_closed(job, dropped).lazy());
+        }
+        ctx.fx.saves.push(saved::save_closed(id, tombstone).lazy());
         self.forget(id, ctx);
+    }
+
+    /// Removes a job's tombstone if it is provisional, and returns whether it was.
+    pub(super) fn revoke_tombstone(&mut self, id: JobId, ctx: &mut Ctx<'_>) -> bool {
+        let tombstone = self.tombstones.jobs.get(&id).copied();
+        let Some(tombstone) = tombstone.filter(|tombstone| tombstone.is_provisional) else {
+            return false;
+        };
+        self.tombstones.remove(id);
+        ctx.fx.saves.push(saved::forget_closed(id, tombstone));
+        true
     }
 
     /// Another owner knows that a job is over, and has forgotten how it ended: that was
@@ -93,11 +121,18 @@ mod tests {
     fn what_is_remembered_is_bounded_and_the_oldest_goes_first() {
         let mut closed = Tombstones::default();
         let last = MAX_CLOSED as u64;
+        let at = |since| Tombstone {
+            since: Time(since),
+            is_provisional: false,
+        };
         for job in 0..last {
-            assert_eq!(closed.insert(JobId(job), Time(job)), None);
+            assert_eq!(closed.insert(JobId(job), at(job)), None);
         }
-        assert_eq!(closed.insert(JobId(0), Time(last)), None, "known before");
-        assert_eq!(closed.insert(JobId(last), Time(last)), Some(JobId(1)));
+        assert_eq!(closed.insert(JobId(0), at(last)), Some((JobId(0), at(0))));
+        assert_eq!(
+            closed.insert(JobId(last), at(last)),
+            Some((JobId(1), at(1)))
+        );
         assert!(closed.contains(JobId(0)) && !closed.contains(JobId(1)));
     }
 }

@@ -3,6 +3,7 @@
 //! how many of its tasks may have a place, and how many of the earlier job's have to give theirs up. These wait without
 //! a place until the update is complete, or get it back if the update is taken back.
 
+mod forks;
 mod lineage;
 mod step;
 
@@ -18,15 +19,12 @@ use crate::effect::{CommandError, Event, EventKind, Reply};
 use crate::input::Target;
 use crate::job::{Job, JobState, Task, TaskState};
 use crate::saved;
-use lineage::Lineage;
 use step::{Seen, next};
 
 /// How often it is looked whether an update can make its next step.
 const LOOK: Duration = Duration::from_millis(250);
 /// A new task that finds no place for so long gets that of an old one.
 const NO_ROOM: Duration = Duration::from_secs(3);
-/// For so long the record of the earlier job is waited for.
-const SOUGHT: Duration = Duration::from_secs(10);
 /// For so long owners that are away are waited for before a job whose update was given up is stopped.
 const AWAY: Duration = Duration::from_secs(600);
 /// Why an update is taken back when there is another.
@@ -47,6 +45,8 @@ pub(super) struct Updates {
     watched: BTreeSet<JobId>,
     /// Why each stands still or was taken back.
     reasons: BTreeMap<JobId, String>,
+    /// For updates whose earlier job is unknown here, the node that reported acting for that job.
+    holders: BTreeMap<JobId, NodeId>,
 }
 
 impl Updates {
@@ -68,6 +68,7 @@ impl Updates {
         self.successors.remove(&job.id);
         self.progress.remove(&job.id);
         self.reasons.remove(&job.id);
+        self.holders.remove(&job.id);
         if let Some(before) = &job.spec.replaces
             && self.successors.get(before) == Some(&job.key())
         {
@@ -92,7 +93,7 @@ impl Owner {
         let job = self.jobs.get(&id);
         let job = job.filter(|job| job.update.complete || !job.update.given_up);
         let before = job.and_then(|job| job.spec.replaces).filter(goes_on);
-        let next = self.successor(id).filter(|next| next.update.given_up);
+        let next = self.successor(id).filter(|next| next.is_rolled_back());
         before.into_iter().chain(next.map(|next| next.id)).collect()
     }
 
@@ -119,6 +120,13 @@ impl Owner {
         let replaces = job.is_some_and(|job| job.spec.replaces.is_some());
         if replaces && self.updates.watched.insert(id) {
             self.timers.insert((at, Timer::Update(id)));
+        }
+    }
+
+    /// An update has changed or ended, so the job that it replaces may get tasks back.
+    pub(super) fn refill_predecessor(&mut self, update: &JobSpec, ctx: &Ctx<'_>) {
+        if let Some(before) = update.replaces {
+            self.fill_soon(before, ctx);
         }
     }
 
@@ -230,8 +238,7 @@ impl Owner {
         if job.update.complete && !goes_on {
             if is_active && self.is_passed(before, id) {
                 // Whichever owner knows of both says so: the acting one may not.
-                tracing::info!(job = %id, "{SUPERSEDED}");
-                let _ = self.stop_alone(Target::Job(id), ctx);
+                self.stop_superseded(id, ctx);
             }
             return;
         }
@@ -246,16 +253,17 @@ impl Owner {
                 // Time in which this node cannot advance the update does not count towards `within`.
                 self.updates.progress.remove(&id);
             }
+            self.updates.holders.remove(&id);
             return;
         }
         if job.update.complete {
             return self.end_earlier(id, before, ctx);
         }
-        if !is_known {
-            return self.seek_record(id, before, ctx);
-        }
         if job.update.given_up {
             return self.take_back(id, ctx);
+        }
+        if !is_known {
+            return self.seek_record(id, before, ctx);
         }
         if self.updates.successor(before) != Some(id) || self.is_passed(before, id) {
             return self.give_up(id, SUPERSEDED, ctx);
@@ -271,64 +279,6 @@ impl Owner {
             }
             Some(old) if old.role.paused_until().is_some() => {}
             _ => self.advance_update(id, before, ctx),
-        }
-    }
-
-    /// The earlier job's record may be on its way here. If it does not come, the update goes to those to whom this
-    /// node gave the record up, as after a partition in which both sides replaced owners; else the next owner may have it.
-    fn seek_record(&mut self, id: JobId, before: JobId, ctx: &mut Ctx<'_>) {
-        let (since, _) = *self.updates.progress.entry(id).or_insert((ctx.now, 0));
-        let Some(job) = self.jobs.get(&id) else {
-            return;
-        };
-        if since + SOUGHT > ctx.now {
-            return;
-        }
-        let after_me = job.owners.iter().skip_while(|owner| **owner != ctx.me);
-        let moved = self.moved.get(&before);
-        let actor = moved.and_then(|moved| moved.actor.as_ref());
-        let heads = moved.and_then(|moved| moved.head.as_ref()).into_iter();
-        let holders = actor.into_iter().chain(heads.flat_map(|head| &head.owners));
-        let mut next = holders.chain(after_me.skip(1)).chain(&job.owners).copied();
-        if let Some(next) = next.find(|owner| *owner != ctx.me && ctx.is_alive(owner)) {
-            self.updates.progress.remove(&id);
-            self.pass_on(id, next, ctx);
-        }
-    }
-
-    /// Whether a third job has taken the place of `before`, or of a version before that, out of sight of this one's owners.
-    /// Of two that are complete the later one stays.
-    fn is_passed(&self, before: JobId, id: JobId) -> bool {
-        let Some(job) = self.jobs.get(&id) else {
-            return false;
-        };
-        let old = self.jobs.get(&before);
-        if old.is_some_and(|old| !old.state.is_over()) && !job.update.complete {
-            return false;
-        }
-        let mut complete = self.jobs.values().filter(|other| other.update.complete);
-        if !job.update.complete {
-            return complete.any(|other| other.spec.replaces == Some(before));
-        }
-        let lineage = Lineage::of(job, &self.jobs);
-        complete.any(|other| lineage.yields_to(&Lineage::of(other, &self.jobs)))
-    }
-
-    /// Another owner has said how far an update is. If it is complete, versions on other branches may have to yield. Records
-    /// come in any order, so this one may also be what shows that two others are related.
-    pub(super) fn heard_of_update(&mut self, id: JobId, ctx: &Ctx<'_>) {
-        let Some(job) = self.jobs.get(&id).filter(|job| job.update.complete) else {
-            return;
-        };
-        let is_rival = |other: &&Job| {
-            let is_current = other.update.complete && other.state == JobState::Active;
-            other.spec.replaces == job.spec.replaces
-                || (is_current && other.spec.name == job.spec.name)
-        };
-        let rivals = self.jobs.values().filter(is_rival);
-        let rivals: Vec<JobId> = rivals.map(|rival| rival.id).collect();
-        for rival in rivals {
-            self.watch_update(rival, ctx.now);
         }
     }
 
@@ -416,15 +366,20 @@ impl Owner {
     /// Stops the earlier job of a complete update as soon as enough owners know that it is complete: none of them takes
     /// it back any more.
     fn end_earlier(&mut self, id: JobId, before: JobId, ctx: &mut Ctx<'_>) {
-        let Some(job) = self.jobs.get(&id) else {
-            return;
-        };
-        let copies = self.copies_of(job, |node| ctx.is_alive(node), ctx.me);
-        if (copies as usize * 2) < job.owners.len() {
-            return;
+        if self
+            .jobs
+            .get(&id)
+            .is_some_and(|job| self.is_on_half_of_owners(job, ctx))
+        {
+            // One that is over by now needs no stop.
+            let _ = self.stop_alone(Target::Job(before), ctx);
         }
-        // One that is over by now needs no stop.
-        let _ = self.stop_alone(Target::Job(before), ctx);
+    }
+
+    /// Whether at least half of a job's owners have stored its current record.
+    fn is_on_half_of_owners(&self, job: &Job, ctx: &Ctx<'_>) -> bool {
+        let copies = self.copies_of(job, |node| ctx.is_alive(node), ctx.me);
+        copies as usize * 2 >= job.owners.len()
     }
 
     /// The new tasks do not get ready.
@@ -448,7 +403,7 @@ impl Owner {
     }
 }
 
-fn tell(kind: EventKind, job: JobId, detail: String, ctx: &mut Ctx<'_>) {
+pub(super) fn tell(kind: EventKind, job: JobId, detail: String, ctx: &mut Ctx<'_>) {
     ctx.event(Event {
         kind,
         job: Some(job),

@@ -29,6 +29,7 @@ fn sample() -> Job {
             planned: 0,
             update: UpdateProgress::default(),
             scale: Scale::default(),
+            first_version: None,
             over_since: None,
         },
     );
@@ -64,6 +65,26 @@ fn what_is_saved_is_read_back() {
         (back.fully_replicated, back.completion.announcer()),
         (true, None)
     );
+}
+
+const fn tombstone(is_provisional: bool) -> Tombstone {
+    Tombstone {
+        since: Time(4),
+        is_provisional,
+    }
+}
+
+#[test]
+fn first_versions_and_provisional_tombstones_are_read_back() {
+    let mut job = sample();
+    job.first_version = Some(JobId(5));
+    let closed = row(save_closed(JobId(3), tombstone(true)));
+    assert_eq!(HEXLOWER.encode(&closed.0), "632f000000000000000370");
+    let rows = vec![row(save_job(&job)), closed];
+    assert!(rows[0].1.ends_with(b"\x6dfirst_version\x05"));
+    let read = Saved { rows, held: vec![] }.read().unwrap();
+    assert_eq!(read.jobs[&job.id].first_version, Some(JobId(5)));
+    assert_eq!(read.closed, [(JobId(3), tombstone(true))]);
 }
 
 /// A row of each kind with all its fields.
@@ -120,7 +141,7 @@ fn all_kinds() -> Vec<Save> {
         save_held(id, &held),
         save_grant(id, &GrantRow { epoch: 77, host: b }),
         save_spec(id.job, &job.spec),
-        save_closed(JobId(3), Time(4)),
+        save_closed(JobId(3), tombstone(false)),
     ]
 }
 

@@ -93,6 +93,7 @@ impl Owner {
         job.follow(actor, copy.term);
         job.durable = true;
         job.update = copy.update;
+        job.first_version = head.first_version;
         job.rescale(copy.scale);
         ctx.fx.saves.push(saved::save_job(&job));
         self.co_owners.insert(&job, ctx.me);

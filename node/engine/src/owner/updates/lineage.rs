@@ -30,6 +30,11 @@ impl Job {
         Duration::from_millis(update.map_or(DEFAULT_WATCH_MS, |update| update.watch_ms))
     }
 
+    /// Identifies the service across its versions. If an older owner dropped the first version, the previous one stands in.
+    pub(crate) fn service(&self) -> JobId {
+        self.first_version.or(self.spec.replaces).unwrap_or(self.id)
+    }
+
     /// Whether this job is an update that was rolled back.
     pub(crate) const fn is_rolled_back(&self) -> bool {
         self.update.given_up && !self.update.complete

@@ -1,0 +1,227 @@
+//! Versions of a service that a partition has separated. Of the completed ones, the one submitted last stays.
+//!
+//! Each side may have replaced all owners, and the records that link the versions may have expired. So every update names
+//! the first version of its service, and acting owners report their current versions to all members in turn.
+
+use std::time::Duration;
+
+use starling_wire::jobs::JobMessage;
+use starling_wire::update::{MAX_VERSIONS, ServiceVersion, Versions};
+use starling_wire::{JobId, NodeId};
+
+use super::lineage::Lineage;
+use super::{SUPERSEDED, tell};
+use crate::context::Ctx;
+use crate::effect::EventKind;
+use crate::input::Target;
+use crate::job::{Job, JobState};
+use crate::owner::Owner;
+use crate::versions::knows_v7;
+
+/// Time to wait for the record of the earlier job before another owner gets the update.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of members that get a report of current versions with each audit.
+const REPORT_FANOUT: usize = 4;
+/// Maximum number of members that are asked for the earlier job.
+const QUERY_FANOUT: usize = 64;
+
+impl Owner {
+    /// Links a new update to its service. It is dated after the versions before it, however the clocks differ.
+    pub(in crate::owner) fn continue_lineage(&self, job: &mut Job) {
+        let Some(before) = job.spec.replaces.and_then(|id| self.jobs.get(&id)) else {
+            return;
+        };
+        let sibling = self.updates.successors.get(&before.id);
+        let latest = sibling.map_or(before.submitted, |(at, _)| before.submitted.max(*at));
+        job.submitted = job.submitted.max(latest + Duration::from_micros(1));
+        job.first_version = Some(before.service());
+    }
+
+    /// Reports the completed updates that this node acts for to the next few members.
+    pub(in crate::owner) fn report_versions(&self, ctx: &mut Ctx<'_>) {
+        let updated = self.jobs.values().filter(|job| job.update.complete);
+        let current = self.current_versions(updated, ctx);
+        if current.is_empty() {
+            return;
+        }
+        for node in self.next_members(REPORT_FANOUT, ctx) {
+            for chunk in current.chunks(MAX_VERSIONS) {
+                ctx.send(node, JobMessage::Versions(Versions::report(chunk.to_vec())));
+            }
+        }
+    }
+
+    /// Those of `jobs` for which this node acts, and which are neither stopped nor an unfinished update.
+    fn current_versions<'a>(
+        &self,
+        jobs: impl Iterator<Item = &'a Job>,
+        ctx: &Ctx<'_>,
+    ) -> Vec<ServiceVersion> {
+        jobs.filter(|job| job.actor == ctx.me && job.state == JobState::Active)
+            .filter(|job| !job.is_updating() && self.is_on_half_of_owners(job, ctx))
+            .map(|job| ServiceVersion::new(job.service(), job.id, job.submitted))
+            .collect()
+    }
+
+    /// Up to `count` members that understand reports of versions. The selection moves on with each audit.
+    fn next_members(&self, count: usize, ctx: &Ctx<'_>) -> Vec<NodeId> {
+        let members = ctx.gossip.members().filter(|member| {
+            member.node != ctx.me && member.state.is_live() && member.fixed.is_some_and(knows_v7)
+        });
+        let mut nodes: Vec<NodeId> = members.map(|member| member.node).collect();
+        let first = (self.audits as usize).wrapping_mul(count) % nodes.len().max(1);
+        nodes.rotate_left(first);
+        nodes.truncate(count);
+        nodes
+    }
+
+    /// Another node reports the versions that it acts for, or asks for one.
+    pub(in crate::owner) fn on_versions(
+        &mut self,
+        from: NodeId,
+        versions: &Versions,
+        ctx: &mut Ctx<'_>,
+    ) {
+        if let Some(service) = versions.wanted {
+            let jobs = self.jobs.values().filter(|job| job.service() == service);
+            let current = self.current_versions(jobs, ctx);
+            if !current.is_empty() {
+                ctx.send(from, JobMessage::Versions(Versions::report(current)));
+            }
+        }
+        let reported = versions.current.iter().take(MAX_VERSIONS);
+        for version in reported.clone() {
+            self.discard_rollback(version.job, ctx);
+            if let Some(job) = self
+                .jobs
+                .get(&version.job)
+                .filter(|job| job.actor == ctx.me)
+            {
+                // Two groups of owners hold the job. Their records merge, and the later term wins.
+                self.replicator.all(from, job, true);
+            }
+        }
+        let own = self.jobs.values();
+        let own = own.filter(|job| job.actor == ctx.me && job.state == JobState::Active);
+        let rivals = own.flat_map(|job| {
+            let rivals = reported.clone();
+            let rivals =
+                rivals.filter(|other| other.service == job.service() && other.job != job.id);
+            rivals.map(|other| (job.id, *other))
+        });
+        for (id, other) in rivals.collect::<Vec<_>>() {
+            self.compare_version(id, from, other, ctx);
+        }
+    }
+
+    /// This node acts for `id`, and `from` for `other`, which is a current version of the same service.
+    fn compare_version(
+        &mut self,
+        id: JobId,
+        from: NodeId,
+        other: ServiceVersion,
+        ctx: &mut Ctx<'_>,
+    ) {
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
+        let before = job.spec.replaces.and_then(|before| self.jobs.get(&before));
+        if job.spec.replaces == Some(other.job) {
+            if job.is_updating() && before.is_none() {
+                self.updates.holders.insert(id, from);
+            }
+            return;
+        }
+        let is_later = other.job != other.service && job.key() < (other.submitted, other.job);
+        if !job.is_updating() {
+            if is_later {
+                self.stop_superseded(id, ctx);
+            }
+        } else if is_later || before.is_none_or(|before| before.state != JobState::Active) {
+            self.give_up(id, SUPERSEDED, ctx);
+        }
+    }
+
+    /// Stops a version because a later one was completed on the other side of a partition.
+    pub(super) fn stop_superseded(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
+        let detail = format!(
+            "{}: a later version was completed during a partition; stopping this version",
+            job.spec.name
+        );
+        if self.stop_alone(Target::Job(id), ctx).is_ok() {
+            tell(EventKind::JobUpdated, id, detail, ctx);
+        }
+    }
+
+    /// The earlier job's record may be on its way here. Otherwise the update goes to the node that reports acting for
+    /// that job, or to which this node gave the record; failing that, the next owner may have it.
+    pub(super) fn seek_record(&mut self, id: JobId, before: JobId, ctx: &mut Ctx<'_>) {
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
+        let Some((since, _)) = self.updates.progress.get(&id).copied() else {
+            self.updates.progress.insert(id, (ctx.now, 0));
+            for node in self.next_members(QUERY_FANOUT, ctx) {
+                ctx.send(node, JobMessage::Versions(Versions::query(job.service())));
+            }
+            return;
+        };
+        let holder = self.updates.holders.get(&id).copied();
+        if since + SEARCH_TIMEOUT > ctx.now {
+            if let Some(holder) = holder {
+                self.pass_on(id, holder, ctx);
+            }
+            return;
+        }
+        self.updates.progress.remove(&id);
+        self.updates.holders.remove(&id);
+        let after_me = job.owners.iter().skip_while(|owner| **owner != ctx.me);
+        let moved = self.moved.get(&before);
+        let actor = moved.and_then(|moved| moved.actor.as_ref());
+        let heads = moved.and_then(|moved| moved.head.as_ref()).into_iter();
+        let holders = actor.into_iter().chain(heads.flat_map(|head| &head.owners));
+        let mut next = holders.chain(after_me.skip(1)).chain(&job.owners).copied();
+        if let Some(next) = next.find(|owner| *owner != ctx.me && ctx.is_alive(owner)) {
+            self.pass_on(id, next, ctx);
+        }
+    }
+
+    /// Whether a third job has taken the place of `before`, or of a version before that, out of sight of this one's owners.
+    /// Of two that are complete the later one stays.
+    pub(super) fn is_passed(&self, before: JobId, id: JobId) -> bool {
+        let Some(job) = self.jobs.get(&id) else {
+            return false;
+        };
+        let old = self.jobs.get(&before);
+        if old.is_some_and(|old| !old.state.is_over()) && !job.update.complete {
+            return false;
+        }
+        let mut complete = self.jobs.values().filter(|other| other.update.complete);
+        if !job.update.complete {
+            return complete.any(|other| other.spec.replaces == Some(before));
+        }
+        let lineage = Lineage::of(job, &self.jobs);
+        complete.any(|other| lineage.yields_to(&Lineage::of(other, &self.jobs)))
+    }
+
+    /// Another owner has said how far an update is. If it is complete, versions on other branches may have to yield. Records
+    /// come in any order, so this one may also be what shows that two others are related.
+    pub(in crate::owner) fn heard_of_update(&mut self, id: JobId, ctx: &Ctx<'_>) {
+        let Some(job) = self.jobs.get(&id).filter(|job| job.update.complete) else {
+            return;
+        };
+        let is_rival = |other: &&Job| {
+            let is_current = other.update.complete && other.state == JobState::Active;
+            other.spec.replaces == job.spec.replaces
+                || (is_current && other.spec.name == job.spec.name)
+        };
+        let rivals = self.jobs.values().filter(is_rival);
+        let rivals: Vec<JobId> = rivals.map(|rival| rival.id).collect();
+        for rival in rivals {
+            self.watch_update(rival, ctx.now);
+        }
+    }
+}
