@@ -13,10 +13,10 @@ use tokio::sync::Mutex;
 use crate::{
     Answer, Changed, ClassView, ClientError, ContentState, CopyVolume, Drain, Event, EventKind,
     ExecInput, ExecOutput, ExecRequest, FaultRequest, FaultView, FaultsRequest, FaultsView,
-    ForgetClass, ForgetVolume, Health, InterferenceView, JobDetail, JobRequest, JobSummary,
-    LogChunk, NodeRef, NodeView, PageView, PartitionView, RemovedVolume, ResidentsView,
+    ForgetClass, ForgetVolume, Health, ImageStatus, InterferenceView, JobDetail, JobRequest,
+    JobSummary, LogChunk, NodeRef, NodeView, PageView, PartitionView, RemovedVolume, ResidentsView,
     ResultsView, ScaleRequest, ServiceView, Stopped, Streamed, Submitted, Target, TaskLog,
-    TaskRead, TokenView, TraefikView, VolumeDetail, VolumeProgress, VolumeView, WhyView,
+    TaskRead, TokenView, TraefikView, Triggered, VolumeDetail, VolumeProgress, VolumeView, WhyView,
 };
 use transport::Link;
 
@@ -112,6 +112,17 @@ impl Client {
     pub async fn restart_job(&self, id: &str) -> Result<Changed, ClientError> {
         let path = format!("/v1/jobs/{}/restart", escape(id));
         self.post(&path, None::<&()>).await
+    }
+
+    /// Starts a run of a scheduled job now.
+    pub async fn trigger_job(&self, id: &str) -> Result<Triggered, ClientError> {
+        let path = format!("/v1/jobs/{}/trigger", escape(id));
+        self.post(&path, None::<&()>).await
+    }
+
+    /// Checks whether a job's image name refers to another image by now.
+    pub async fn image_status(&self, id: &str) -> Result<ImageStatus, ClientError> {
+        self.get(&format!("/v1/jobs/{}/image", escape(id))).await
     }
 
     /// Has a job go on as it was before its last update, which is taken back if it is under way.

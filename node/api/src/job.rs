@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{JobRequest, NodeRef, UpdateView};
+use crate::{ImageIdView, JobRequest, LastRun, NodeRef, RunOfView, UpdateView};
 
 /// The answer to a submit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -102,6 +102,9 @@ pub struct JobSummary {
     /// When it is run, if that is by the clock; none of its own tasks has a place then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<ScheduleView>,
+    /// The scheduled job that started it, if it is a run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_of: Option<RunOfView>,
     /// How it takes the place of an earlier job, if it does or did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<UpdateView>,
@@ -115,6 +118,9 @@ pub struct ScheduleView {
     /// When its last run was to begin, whether it did or was left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_at_ms: Option<u64>,
+    /// Its latest run that is still known. Only the list of all jobs has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_run: Option<LastRun>,
 }
 
 impl JobSummary {
@@ -132,6 +138,9 @@ pub struct JobDetail {
     pub summary: JobSummary,
     /// What was asked for.
     pub spec: JobRequest,
+    /// The images that its containers run, one per CPU architecture; left out if it records none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub image_ids: Vec<ImageIdView>,
     /// The nodes that hold its record, in the order in which they act; `owner` is the one that does.
     pub owners: Vec<NodeRef>,
     /// How many of them are known to have all of it on disk now. 0 from a node of an older version.

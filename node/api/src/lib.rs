@@ -13,6 +13,7 @@ mod error;
 mod event;
 mod exec;
 mod fault;
+mod image;
 mod job;
 mod log;
 mod node;
@@ -20,6 +21,7 @@ mod partition;
 pub mod quantity;
 mod request;
 mod resident;
+mod run;
 mod service;
 mod sse;
 mod traefik;
@@ -36,6 +38,7 @@ pub use error::{ApiError, Detail, clipped, codes};
 pub use event::{Event, EventKind};
 pub use exec::{ExecInput, ExecOutput, ExecRequest, TerminalSize};
 pub use fault::{CHAOS_LABEL, Fault, FaultRequest, FaultView, FaultsRequest, FaultsView};
+pub use image::{ImageIdView, ImageStatus};
 pub use job::{
     HealthState, JobDetail, JobState, JobSummary, ProgressView, PromiseView, ScheduleView, Stopped,
     Submitted, TaskState, TaskView,
@@ -52,6 +55,7 @@ pub use request::{
     PartitionPolicy, PullPolicy, ReconcilePolicy, RestartPolicy, RunsOn, VmRequest,
 };
 pub use resident::{PageView, ResidentView, ResidentsView, TargetsView};
+pub use run::{LastRun, RunOfView, RunResult, Triggered};
 pub use service::{EndpointView, ServiceView};
 pub use sse::Streamed;
 pub use traefik::{

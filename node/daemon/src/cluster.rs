@@ -1,11 +1,13 @@
 //! The cluster, as any of its nodes answers for it: what this node does not hold is asked of the
 //! others, over the same links that carry gossip.
 
+mod anonymous_volumes;
 mod backend;
 mod best_told;
 mod faults;
 mod forget;
 mod gather;
+mod images;
 mod inside;
 mod job_logs;
 mod keys;
@@ -13,9 +15,11 @@ mod metrics;
 mod node_service;
 mod partitions;
 mod peer;
+mod runs;
 mod serve;
 mod services;
 mod task_logs;
+mod tokens;
 mod updates;
 mod volume_moves;
 mod volumes;

@@ -2,7 +2,9 @@
 //! knows becomes a view.
 
 pub(crate) mod classes;
+pub(crate) mod images;
 pub mod request;
+pub(crate) mod runs;
 mod updates;
 pub(crate) mod views;
 pub(crate) mod volumes;

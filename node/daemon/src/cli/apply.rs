@@ -17,6 +17,7 @@ use super::run::{Submitting, submit};
 use super::{
     bind_mounts, compose, files, images, job_file, kube, output, per_node_jobs, text_file, values,
 };
+use crate::convert::request::fill_in_time_zone;
 
 /// See to it that the jobs of a file run as it says
 ///
@@ -107,6 +108,9 @@ impl FileArgs {
             } else {
                 compose::parse(&name, &text, asked)?
             };
+            if wanted.jobs.iter().any(|one| one.job.project.is_none()) {
+                return Err(no_project(&name));
+            }
             one_of_each(&name, &wanted.jobs)?;
             wanted
         } else {
@@ -138,10 +142,14 @@ impl FileArgs {
             let place = |field| job_file::place(name, text, at, field);
             let constraint = self.on.as_ref().map(|on| format!("name={on}"));
             job.constraints.extend(constraint);
+            fill_in_time_zone(&mut job);
             let said = self.project.clone().or_else(|| job.project.take());
             let has_name = job.name.as_ref().is_some_and(|name| !name.is_empty());
             job.project = said.or_else(|| folder.clone().filter(|_| has_name));
-            if file.in_tables && !has_name && job.project.is_none() {
+            if file.in_tables && job.project.is_none() {
+                if has_name {
+                    return Err(no_project(name));
+                }
                 let place = place(None);
                 let text = "the job has no name, and so each `apply` starts another one";
                 warnings.push(format!("{place}: {text}"));
@@ -265,12 +273,22 @@ fn one_of_each(file: &str, jobs: &[WantedJob]) -> Result<(), CliError> {
     }
 }
 
+/// Without a project, each `apply` would start another copy of the jobs.
+fn no_project(file: &str) -> CliError {
+    CliError::Usage(format!(
+        "{file}: no project name can be derived from the file's folder; give one with --project NAME"
+    ))
+}
+
 /// The name of the folder that a file lies in, or of this one for standard input, as a project's.
 fn folder_name(file: &Path) -> Option<String> {
     let is_known = file == Path::new("-") || file.is_file();
-    let file = std::path::absolute(file).ok()?;
-    let folder = file.parent()?.file_name()?.to_str()?;
-    let name = compose::project_name(folder);
+    let mut folder = std::path::absolute(file).ok()?.parent()?.to_owned();
+    if folder.file_name().is_none() {
+        // The path ends in `..`. Other paths keep their symbolic links, whose names are those of existing projects.
+        folder = folder.canonicalize().ok()?;
+    }
+    let name = compose::project_name(folder.file_name()?.to_str()?);
     (is_known && !name.is_empty()).then_some(name)
 }
 
@@ -329,6 +347,33 @@ mod tests {
         }
         let cache = volume.replace(":/d", ":/d:lost=empty");
         assert_eq!(projects(&cache, None).1, 0);
+    }
+
+    #[test]
+    fn the_project_is_the_folder_however_the_path_is_written() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let project = |folder: &str, path: &str, text: &str| {
+            let folder = dir.path().join(folder);
+            std::fs::create_dir_all(folder.join("a/b")).expect("a folder");
+            std::fs::write(folder.join("stack"), text).expect("a file");
+            let args = FileArgs {
+                file: folder.join(path),
+                project: None,
+                on: None,
+                profiles: Vec::new(),
+                prune: false,
+            };
+            let read = args.read().map_err(|error| error.to_string())?;
+            Ok::<_, String>(read.wanted.jobs[0].job.project.clone())
+        };
+        let compose = "services:\n  web:\n    image: x\n";
+        for text in [compose, "[[job]]\nname = 'a'\ncommand = ['x']\n"] {
+            for path in ["stack", "./stack", "a/../stack", "a/b/../.././stack"] {
+                assert_eq!(project("shop", path, text), Ok(Some("shop".into())));
+            }
+            let error = project("+++", "stack", text).expect_err("no name results");
+            assert!(error.contains("--project"), "{error}");
+        }
     }
 
     #[test]

@@ -4,7 +4,8 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use starling_api::{Client, Target};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use starling_api::{Client, ClientError, JobDetail, JobState, Target, codes};
 
 use super::desired_jobs::{Build, WantedJob};
 use super::error::CliError;
@@ -12,6 +13,8 @@ use super::output;
 
 /// How much of an image's id is its tag.
 const TAG: usize = 12;
+/// Number of images that a plan checks at a time.
+const CONCURRENT_CHECKS: usize = 8;
 
 /// Builds the images of those jobs that have theirs built, and gives the jobs their names. An image that
 /// is the same as before has the same name.
@@ -65,6 +68,33 @@ pub(super) async fn last_built(client: &Client, jobs: &mut [WantedJob]) -> Resul
         }
     }
     Ok(())
+}
+
+/// The wanted jobs as a plan compares them with those that exist, which are listed newest first. An image name that
+/// refers to a newer image by now becomes `NAME@ID`, so that it differs.
+pub(super) async fn with_newer_ids(
+    client: &Client,
+    wanted: &[WantedJob],
+    existing: &[JobDetail],
+) -> Result<Vec<WantedJob>, CliError> {
+    let compare = async |mut one: WantedJob| {
+        let versions = existing.iter().filter(|job| {
+            Some(&job.summary.project) == one.job.project.as_ref() && job.summary.name == one.name()
+        });
+        let current = versions.min_by_key(|job| job.summary.state != JobState::Active);
+        let current = current.filter(|job| job.spec.image == one.job.image);
+        if let (Some(current), Some(name)) = (current, &mut one.job.image) {
+            match client.image_status(&current.summary.id).await {
+                Ok(status) => name.extend(status.newer.first().map(|it| format!("@{}", it.id))),
+                // The job has just expired, or the daemon is older than this command.
+                Err(ClientError::Refused(error)) if error.code == codes::NOT_FOUND => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(one)
+    };
+    let compared = stream::iter(wanted.iter().cloned()).map(compare);
+    Ok(compared.buffered(CONCURRENT_CHECKS).try_collect().await?)
 }
 
 /// The command of the engine that this machine's node has.

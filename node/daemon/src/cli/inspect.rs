@@ -78,6 +78,9 @@ async fn work(client: &Client, args: &InspectArgs) -> Result<ExitCode, CliError>
     let (job, index) = meant::job(client, &args.id).await?;
     let Some(index) = index else {
         let mut job = client.job(&job).await?;
+        if let Some(schedule) = &mut job.summary.schedule {
+            schedule.last_run = super::runs::last_run(client, &job.summary.id).await?;
+        }
         if args.json {
             output::json(&job)?;
         } else {
@@ -120,7 +123,9 @@ pub(super) fn job_page(job: &JobDetail, now_ms: u64, style: Style) -> String {
         .fact("tasks", &numbers(job))
         .fact("retries", &summary.retries.to_string())
         .fact("submitted", &when(summary.submitted_at_ms, now_ms))
+        .fact("last run", &last_run(summary).unwrap_or_default())
         .fact("next runs", &next_runs(summary))
+        .fact("image id", &image_ids(job))
         .fact("owners", &owners(job))
         .fact("copies", &copies(job));
     request(&mut page, &job.spec);
@@ -133,6 +138,18 @@ pub(super) fn job_page(job: &JobDetail, now_ms: u64, style: Style) -> String {
         page.block(&format!("and {rest} more: `starling ps {}`", summary.id));
     }
     page.finish()
+}
+
+fn last_run(job: &JobSummary) -> Option<String> {
+    let last = job.schedule.as_ref()?.last_run.as_ref()?;
+    let (at, result) = (units::zoned(last.at_ms), super::runs::result(last));
+    Some(format!("{at}, {result} ({})", last.jobs.join(", ")))
+}
+
+fn image_ids(job: &JobDetail) -> String {
+    let ids = job.image_ids.iter();
+    let ids = ids.map(|image| format!("{} ({})", image.id, image.arch));
+    ids.collect::<Vec<_>>().join(", ")
 }
 
 /// When a job is run next, if that is by the clock.

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use starling_api::{
-    ApiError, Client, ClientError, JobLogQuery, LogStream, Streamed, TaskLog, TaskRead, codes,
+    ApiError, Client, ClientError, JobLogQuery, JobSummary, LogStream, Streamed, TaskLog, TaskRead,
+    codes,
 };
 
 use super::away::Away;
@@ -15,6 +16,7 @@ use super::error::{CliError, describe};
 use super::meant;
 use super::output;
 use super::printer::Printer;
+use super::runs;
 
 /// So many tasks can be followed at a time.
 const MAX_FOLLOWED: u32 = 1000;
@@ -24,7 +26,8 @@ const RETRY: Duration = Duration::from_millis(100);
 /// Print a task's output, or that of all of a job's tasks
 ///
 /// Standard output and standard error of one task go to those of this command. With several tasks
-/// each line begins with the task's index. What is no longer kept is told on standard error.
+/// each line begins with the task's index. What is no longer kept is told on standard error. For a
+/// scheduled job this prints its last run.
 #[derive(Args, Debug)]
 pub(super) struct LogsArgs {
     /// The task (JOB.INDEX) or job (JOB)
@@ -46,6 +49,45 @@ pub(super) async fn logs(args: LogsArgs) -> Result<ExitCode, CliError> {
     let client = args.connect.client()?;
     let (job, index) = meant::job(&client, &args.id).await?;
     let summary = client.job_summary(&job).await?;
+    if summary.schedule.is_none() {
+        return Ok(exit_code(print(&client, &summary, index, &args).await?));
+    }
+    let Some(last) = runs::last_run(&client, &summary.id).await? else {
+        let job = output::plain(&job);
+        return Err(CliError::Other(format!(
+            "job {job} has not run yet; `starling trigger {job}` starts a run now"
+        )));
+    };
+    let mut failed = false;
+    for run in &last.jobs {
+        let run = client.job_summary(run).await?;
+        if last.jobs.len() == 1 {
+            return Ok(exit_code(print(&client, &run, index, &args).await?));
+        }
+        output::note(&format!("==> {} <==", output::plain(&run.name)));
+        // One unreachable node must not hide the output of the others.
+        match print(&client, &run, index, &args).await {
+            Err(CliError::Client(ClientError::Refused(error))) => {
+                output::note(&describe(&error));
+                failed = true;
+            }
+            printed => failed |= printed?,
+        }
+    }
+    Ok(exit_code(failed))
+}
+
+fn exit_code(failed: bool) -> ExitCode {
+    ExitCode::from(u8::from(failed))
+}
+
+/// Prints the output of a job, or of one of its tasks. Returns whether that of some task was unavailable.
+async fn print(
+    client: &Client,
+    summary: &JobSummary,
+    index: Option<u32>,
+    args: &LogsArgs,
+) -> Result<bool, CliError> {
     if index.is_some_and(|index| index >= summary.count) {
         let error = ApiError::not_found("task", &args.id);
         return Err(ClientError::Refused(error).into());
@@ -59,7 +101,7 @@ pub(super) async fn logs(args: LogsArgs) -> Result<ExitCode, CliError> {
     }
     let tasks = index.map_or(0..summary.count, |index| index..index + 1);
     let mut reading = Reading {
-        client: &client,
+        client,
         job: &summary.id,
         follow: args.follow,
         tail: args.tail,
@@ -70,7 +112,7 @@ pub(super) async fn logs(args: LogsArgs) -> Result<ExitCode, CliError> {
         failed: false,
     };
     reading.run().await?;
-    Ok(ExitCode::from(u8::from(reading.failed)))
+    Ok(reading.failed)
 }
 
 /// Prints one task's output as it comes, until the task is over; false if some of it was lost.

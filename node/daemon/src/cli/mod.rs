@@ -44,6 +44,7 @@ mod profile;
 mod ps;
 mod rollout;
 mod run;
+mod runs;
 mod services;
 mod signals;
 mod stop;
@@ -116,6 +117,7 @@ enum Command {
     Collect(collect::CollectArgs),
     Stop(stop::StopArgs),
     Restart(updates::RestartArgs),
+    Trigger(runs::TriggerArgs),
     Scale(updates::ScaleArgs),
     Rollback(updates::RollbackArgs),
     Events(events::EventsArgs),
@@ -234,6 +236,7 @@ async fn ask(command: Command) -> Result<ExitCode, CliError> {
         Command::Collect(args) => collect::collect(args).await,
         Command::Stop(args) => stop::stop(args).await,
         Command::Restart(args) => updates::restart(args).await,
+        Command::Trigger(args) => runs::trigger(args).await,
         Command::Scale(args) => updates::scale(args).await,
         Command::Rollback(args) => updates::roll_back(args).await,
         Command::Events(args) => events::events(args).await,

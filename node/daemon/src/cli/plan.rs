@@ -164,13 +164,15 @@ impl Plan {
         for summary in jobs.items {
             let key = (summary.project.clone(), summary.name.clone());
             if !replaced.contains(&summary.id)
+                && summary.run_of.is_none()
                 && of_project(&summary.project)
                 && (seen.insert(key) || runs(&summary))
             {
                 there.push(client.job_without_tasks(&summary.id).await?);
             }
         }
-        Ok(Self::of(&wanted.jobs, &wanted.off, &there, prune))
+        let jobs = images::with_newer_ids(client, &wanted.jobs, &there).await?;
+        Ok(Self::of(&jobs, &wanted.off, &there, prune))
     }
 
     /// `off` are those of which none is to run.

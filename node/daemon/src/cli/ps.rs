@@ -5,13 +5,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use starling_api::{JobState, JobSummary, NodeRef, TaskState, TaskView, UpdateState};
+use starling_api::{
+    JobState, JobSummary, LastRun, NodeRef, RunResult, TaskState, TaskView, UpdateState,
+};
 
 use super::connect::Connect;
 use super::error::CliError;
 use super::output::{self, Style, Tone};
 use super::table::Rows;
-use super::{meant, units, values};
+use super::{meant, runs, units, values};
 
 /// List the cluster's jobs, or a job's tasks
 #[derive(Args, Debug)]
@@ -157,7 +159,7 @@ pub(super) fn jobs_table(jobs: &[JobSummary], now_ms: u64, style: Style) -> Stri
     ];
     let by_clock = jobs.iter().any(|job| job.schedule.is_some());
     if by_clock {
-        heads.extend(["LAST RUN", "NEXT RUN"]);
+        heads.extend(["LAST RUN", "RESULT", "NEXT RUN"]);
     }
     let mut rows = Rows::new(&heads);
     let replaced: BTreeSet<&str> = jobs.iter().filter_map(replaces).collect();
@@ -168,10 +170,13 @@ pub(super) fn jobs_table(jobs: &[JobSummary], now_ms: u64, style: Style) -> Stri
         };
         let schedule = job.schedule.as_ref();
         let time = |at: Option<u64>| at.map_or_else(|| "-".to_owned(), units::zoned);
-        let last = time(schedule.and_then(|schedule| schedule.last_at_ms));
+        let run = last_run(job);
+        let planned = schedule.and_then(|schedule| schedule.last_at_ms);
+        let last = time(run.map(|run| run.at_ms).or(planned));
+        let result = run.map_or_else(|| "-".to_owned(), runs::result);
         let next = time(schedule.and_then(|schedule| schedule.next_at_ms.first().copied()));
         let runs = if by_clock {
-            vec![last, next]
+            vec![last, result, next]
         } else {
             Vec::new()
         };
@@ -245,9 +250,15 @@ pub(super) fn ran(task: &TaskView, now_ms: u64) -> Option<String> {
     Some(units::ago(task.ended_at_ms.unwrap_or(now_ms), started))
 }
 
+fn last_run(job: &JobSummary) -> Option<&LastRun> {
+    job.schedule.as_ref()?.last_run.as_ref()
+}
+
 fn job_tone(job: &JobSummary) -> Tone {
+    let last_result = last_run(job).and_then(|run| run.result);
     match job.state {
         _ if job.failed > 0 => Tone::Bad,
+        JobState::Active if last_result == Some(RunResult::Failed) => Tone::Bad,
         JobState::Active => Tone::Good,
         JobState::Stopping => Tone::Busy,
         JobState::Finished => Tone::Plain,

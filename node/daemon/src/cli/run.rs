@@ -316,7 +316,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, CliError> {
 
 impl RunArgs {
     fn into_request(self) -> JobRequest {
-        JobRequest {
+        let mut request = JobRequest {
             name: self.name,
             class: self.class,
             count: self.count,
@@ -376,7 +376,9 @@ impl RunArgs {
             on: self.schedule.each_node.then_some(RunsOn::EachNode),
             after: self.after,
             ..JobRequest::new(self.command)
-        }
+        };
+        crate::convert::request::fill_in_time_zone(&mut request);
+        request
     }
 }
 

@@ -32,7 +32,8 @@ pub(super) struct ScaleArgs {
 
 /// Start all tasks of a job anew, one after the other
 ///
-/// They are replaced as by an update to the same description, which waits for each new one to be ready.
+/// They are replaced as by an update to the same description, which waits for each new one to be ready. For a
+/// scheduled job use `trigger`.
 #[derive(Args, Debug)]
 pub(super) struct RestartArgs {
     /// The job, by its name or its id
@@ -102,7 +103,7 @@ pub(super) async fn roll_back(args: RollbackArgs) -> Result<ExitCode, CliError> 
 }
 
 /// The id of a job that is named; an error if a task is.
-async fn whole_job(client: &Client, name: &str) -> Result<String, CliError> {
+pub(super) async fn whole_job(client: &Client, name: &str) -> Result<String, CliError> {
     match meant::job(client, name).await? {
         (job, None) => Ok(job),
         (job, Some(_)) => Err(CliError::Usage(format!(

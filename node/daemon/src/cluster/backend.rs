@@ -9,14 +9,14 @@ use futures::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
 use starling_api::{
     Answer, ApiError, Changed, ClassView, CopyVolume, Drain, Event, ExecInput, ExecOutput,
-    ExecRequest, FaultRequest, FaultView, FaultsView, Health, InterferenceView, JobDetail,
-    JobSummary, LogChunk, NodeRef, NodeView, PartitionView, ResidentsView, ResultsView,
-    ServiceView, Stopped, Submitted, TaskLog, TokenView, TraefikView, VolumeDetail, VolumeProgress,
-    VolumeView, WhyView, codes,
+    ExecRequest, FaultRequest, FaultView, FaultsView, Health, ImageStatus, InterferenceView,
+    JobDetail, JobSummary, LogChunk, NodeRef, NodeView, PartitionView, ResidentsView, ResultsView,
+    ServiceView, Stopped, Submitted, TaskLog, TokenView, TraefikView, Triggered, VolumeDetail,
+    VolumeProgress, VolumeView, WhyView, codes,
 };
 use starling_content::Store;
 use starling_engine::{Engine, Target};
-use starling_gossip::{MemberState, Seed};
+use starling_gossip::MemberState;
 use starling_net::{ClusterSecret, Net};
 use starling_wire::{JobId, JobSpec, NodeId, TaskId};
 use tokio_stream::StreamExt;
@@ -29,15 +29,9 @@ use super::node_service::NodeService;
 use super::partitions::{Account, partitions};
 use super::peer::{self, PeerRequest, items};
 use crate::content::Contents;
-use crate::convert::{classes, views, volumes};
+use crate::convert::{classes, runs, views, volumes};
 use crate::http::{Backend, Change, ItemStream, JobRef, LogsOf, StopTarget, TaskRef, choose_node};
 use crate::ingress;
-use crate::node::identity::leave_token;
-use crate::node::report;
-use crate::node::token::Token;
-
-/// The most other members whose addresses a token carries.
-const TOKEN_MEMBERS: usize = 4;
 
 /// The cluster, seen from this node.
 #[derive(Clone)]
@@ -226,9 +220,7 @@ const fn can_answer(state: MemberState) -> bool {
 
 impl Backend for Cluster {
     async fn submit(&self, mut spec: JobSpec) -> Result<Submitted, ApiError> {
-        if let Some(container) = &mut spec.container {
-            container.processors = self.contents.processors_of(&container.image).await;
-        }
+        let warnings = self.resolve_image(&mut spec).await;
         let turn = match &spec.key[..] {
             "" => None,
             key => Some(self.keys.begin(key)?),
@@ -249,11 +241,20 @@ impl Backend for Cluster {
             submitted.file_copies = Some(self.contents.spread(job).await);
         }
         drop(held);
+        submitted.warnings.extend(warnings);
         Ok(submitted)
     }
 
     async fn change(&self, job: JobRef, change: Change) -> Result<Changed, ApiError> {
         self.change_job(&job, change).await
+    }
+
+    async fn trigger(&self, job: JobRef) -> Result<Triggered, ApiError> {
+        self.trigger_job(&job).await
+    }
+
+    async fn image_status(&self, job: JobRef) -> Result<ImageStatus, ApiError> {
+        self.check_image(&job).await
     }
 
     async fn jobs(&self) -> Result<Answer<JobSummary>, ApiError> {
@@ -265,6 +266,7 @@ impl Backend for Cluster {
         let told = std::iter::once((self.me.id.clone(), here)).chain(there);
         let mut items = best_of(told);
         items.sort_by(|a, b| (b.submitted_at_ms, &b.id).cmp(&(a.submitted_at_ms, &a.id)));
+        runs::add_last_runs(&mut items);
         Ok(Answer { items, silent })
     }
 
@@ -496,65 +498,11 @@ impl Backend for Cluster {
     }
 
     async fn token(&self) -> Result<TokenView, ApiError> {
-        let seeds = self
-            .local
-            .read(|engine| {
-                let me = engine.gossip().me();
-                let others = engine
-                    .gossip()
-                    .members()
-                    .filter(|member| member.node != me && member.state == MemberState::Alive)
-                    .take(TOKEN_MEMBERS)
-                    .filter_map(|member| Some((member.node, member.fixed?.addrs.clone())));
-                std::iter::once((me, engine.gossip().my_fixed().addrs.clone()))
-                    .chain(others)
-                    .map(|(node, addrs)| Seed { node, addrs })
-                    .collect::<Vec<_>>()
-            })
-            .await?;
-        if seeds.iter().all(|seed| seed.addrs.is_empty()) {
-            return Err(ApiError::new(
-                codes::UNAVAILABLE,
-                "this node has no address that another machine could reach",
-            )
-            .with_remedy("start it with --listen, or with --advertise-loopback for a test"));
-        }
-        let secret = ClusterSecret::from_bytes(*self.secret.as_bytes());
-        Ok(TokenView {
-            token: Token { secret, seeds }.print(),
-        })
+        self.join_token().await
     }
 
     async fn join(&self, token: String) -> Result<(), ApiError> {
-        let parsed = Token::parse(&token);
-        let parsed = parsed.map_err(|error| {
-            ApiError::invalid("token", error.to_string(), "take it from `starling token`")
-        })?;
-        if parsed.secret.cluster_id() == self.secret.cluster_id() {
-            return Ok(());
-        }
-        let look = |engine: &Engine| {
-            let me = engine.gossip().me();
-            let others = engine.gossip().members().filter(|member| member.node != me);
-            (others.count(), engine.jobs().count())
-        };
-        let (others, jobs) = self.local.read(look).await?;
-        if others + jobs > 0 {
-            return Err(ApiError::new(
-                codes::IMPOSSIBLE,
-                format!(
-                    "this machine is in a cluster with {others} others, and has {jobs} jobs there"
-                ),
-            )
-            .with_remedy(
-                "start a second daemon for the other cluster, with a --data-dir of its own",
-            ));
-        }
-        leave_token(&self.data_dir, &token).map_err(|error| ApiError::internal(report(&error)))?;
-        tracing::info!("joining another cluster");
-        let handle = self.local.handle.clone();
-        tokio::spawn(async move { handle.restart().await });
-        Ok(())
+        self.join_cluster(token).await
     }
 
     fn health(&self) -> impl Future<Output = Result<Health, ApiError>> + Send {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use starling_wire::JobId;
 
+use super::anonymous_volumes::remove_anonymous_volumes;
 use super::backend::Cluster;
 use super::peer::{self, PeerRequest};
 
@@ -16,9 +17,15 @@ const JOBS: usize = 2000;
 /// Beyond so many members a node does not see all of them: then only the bounds of logs hold.
 const MEMBERS: usize = 500;
 
+/// Removes what jobs that are gone have left on this node. Never returns.
+pub(crate) async fn forget(cluster: Cluster, retention: Duration) {
+    let volumes = remove_anonymous_volumes(&cluster, retention);
+    tokio::join!(remove_logs(&cluster, retention), volumes);
+}
+
 /// Removes the output of jobs that are forgotten, for ever. Results of finished jobs are kept for
 /// `retention`, so that nobody is asked about younger ones.
-pub(crate) async fn forget(cluster: Cluster, retention: Duration) {
+async fn remove_logs(cluster: &Cluster, retention: Duration) {
     loop {
         tokio::time::sleep((retention / 16).clamp(LOOKS.0, LOOKS.1)).await;
         let logs = &cluster.local.logs;
@@ -29,7 +36,7 @@ pub(crate) async fn forget(cluster: Cluster, retention: Duration) {
         let jobs: Vec<JobId> = old.map(|(job, _)| job).collect();
         let mut forgotten = BTreeSet::new();
         for jobs in jobs.chunks(JOBS) {
-            forgotten.extend(unknown(&cluster, jobs).await.unwrap_or_default());
+            forgotten.extend(unknown(cluster, jobs).await.unwrap_or_default());
         }
         logs.forget(forgotten).await;
     }

@@ -87,6 +87,8 @@ pub(crate) enum PeerRequest {
     ExecInput { session: u64, input: ExecInput },
     /// Changes a job that it acts for: `Changed`.
     Change { job: JobId, change: Change },
+    /// Starts a run of a scheduled job that it acts for: `Triggered`.
+    Trigger(JobId),
     /// Something about a volume whose data it has; see there for the answers.
     Volume(VolumeRequest),
     /// Has something go wrong there for a while: a `Vec<FaultView>`.
@@ -139,6 +141,7 @@ impl PeerRequest {
             Self::Job { tasks: true, .. }
             | Self::Submit(_)
             | Self::Change { .. }
+            | Self::Trigger(_)
             | Self::Volume(VolumeRequest::Use(_)) => LONG_ANSWER_DEADLINE,
             Self::Volume(VolumeRequest::Remove(_)) => REMOVAL_DEADLINE,
             _ => ANSWER_DEADLINE,
@@ -360,6 +363,7 @@ mod tests {
                 epoch: 3,
                 port: 53,
             },
+            PeerRequest::Trigger(job),
         ]
     }
 

@@ -96,6 +96,7 @@ async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
         PeerRequest::Change { job, change } => {
             whole(reply, &local.change(job, change).await).await;
         }
+        PeerRequest::Trigger(job) => whole(reply, &local.trigger(job).await).await,
         PeerRequest::Exec { task, request, by } => {
             let output = local.exec(task, request, by).await;
             let failed = |error| Box::pin(stream::iter([Err(error)])) as ItemStream<ExecOutput>;

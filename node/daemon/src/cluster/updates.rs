@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use starling_api::{ApiError, Changed, Submitted, codes};
+use starling_api::{ApiError, Changed, JobSummary, Submitted, codes};
 use starling_engine::{Command, Engine, Reply};
 use starling_wire::{JobId, JobSpec};
 
 use super::backend::{Cluster, Owner};
+use super::images::lacks_image_ids;
 use super::node_service::NodeService;
 use super::peer::{self, PeerRequest};
 use super::warn;
-use crate::http::{Change, JobRef};
+use crate::http::{Backend, Change, JobRef, spec_from_request};
 
 /// How long the files of a job may take to the node that acts for it.
 const FILES_WITHIN: Duration = Duration::from_secs(10);
@@ -132,11 +133,37 @@ impl Cluster {
         job: &JobRef,
         change: Change,
     ) -> Result<Changed, ApiError> {
-        match self.find(job).await? {
-            (id, Owner::Here) => self.local.change(id, change).await,
-            (job, Owner::There(node)) => {
+        let (job, owner) = self.find(job).await?;
+        if change == Change::Restart {
+            let detail = self.job_from(job, &owner, false).await?;
+            if detail.summary.schedule.is_some() {
+                return Err(scheduled(&detail.summary));
+            }
+            if lacks_image_ids(&detail) && detail.summary.run_of.is_none() {
+                // Resolves the name, so that the new tasks do not run whichever image their nodes have.
+                let mut spec = spec_from_request(detail.spec)?;
+                spec.replaces = Some(job);
+                let job = Backend::submit(self, spec).await?.job;
+                return Ok(Changed { job, is_new: true });
+            }
+        }
+        match owner {
+            Owner::Here => self.local.change(job, change).await,
+            Owner::There(node) => {
                 peer::ask(&self.net, node, &PeerRequest::Change { job, change }).await
             }
         }
     }
+}
+
+/// The refusal to restart a scheduled job. It is made here because an owner before protocol version 7 would accept.
+fn scheduled(job: &JobSummary) -> ApiError {
+    let name = match (&*job.project, &*job.name) {
+        (_, "") => job.id.clone(),
+        ("", name) => name.to_owned(),
+        (project, name) => format!("{project}/{name}"),
+    };
+    let text = format!("job {name} has a schedule, and cannot be restarted");
+    let remedy = format!("`starling trigger {name}` starts a run now");
+    ApiError::new(codes::IMPOSSIBLE, text).with_remedy(remedy)
 }

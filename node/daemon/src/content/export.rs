@@ -8,6 +8,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 use starling_content::{ContentError, Import, List, digest, pack};
+use starling_exec::ImageDetails;
 use starling_net::CallReply;
 use starling_wire::{Digest, NodeId, TaskId, codec};
 use tokio::time::{Instant, sleep, timeout};
@@ -30,7 +31,7 @@ const ASKED: usize = 64;
 /// Something that a node may have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Wanted {
-    /// An image, by its name with its tag.
+    /// An image, by its name with its tag, or by its ID.
     Image(String),
     /// A file, by its path.
     File(String),
@@ -53,6 +54,9 @@ pub(crate) struct Offer {
     /// Whether no registry is known to have an image.
     #[serde(default)]
     pub(crate) local: bool,
+    /// More about an image; none from nodes before protocol version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) details: Option<ImageDetails>,
 }
 
 /// How far an export is.
@@ -79,14 +83,15 @@ impl Contents {
     pub(super) async fn offer(&self, wanted: &Wanted) -> Option<Offer> {
         match wanted {
             Wanted::Image(name) => {
-                let image = self.shared.executor.containers().image(name).await;
-                let image = image.ok().flatten()?;
+                let containers = self.shared.executor.containers();
+                let (image, details) = containers.image_details(name).await?;
                 Some(Offer {
                     same: Some(digest(image.made_of.as_bytes())),
                     id: image.id,
                     arch: image.arch,
                     bytes: image.bytes,
                     local: image.local,
+                    details: Some(details),
                 })
             }
             Wanted::File(path) if !self.shared.images.hold(Path::new(path)) => None,
@@ -205,7 +210,9 @@ impl Contents {
         let mut made = self.shared.exported.lock().await;
         let offer = self.offer(wanted).await.filter(|offer| offer.id == id);
         let offer = offer.ok_or_else(|| "it is not there any more".to_owned())?;
-        if let Some(name) = made.get(id).copied()
+        // The archive of an image contains the tag by which it was requested.
+        let key = format!("{wanted:?} {id}");
+        if let Some(name) = made.get(&key).copied()
             && self.store().is_whole(name)
         {
             drop(self.store().hold(name));
@@ -216,7 +223,7 @@ impl Contents {
             Wanted::File(path) => self.make_of_file(path.into()).await?,
         };
         made.retain(|_, name| self.store().is_whole(*name));
-        made.insert(id.to_owned(), name);
+        made.insert(key, name);
         Ok(name)
     }
 

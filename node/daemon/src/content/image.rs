@@ -1,6 +1,5 @@
 //! Images that this node's engine has not come from a member whose engine has them, without a registry.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -8,14 +7,14 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use starling_content::{Hold, List, digest};
-use starling_exec::{ImageSource, image_runs, processors_for};
+use starling_exec::{Containers, ImageSource, image_runs};
 use starling_wire::{Digest, TaskId};
 
 use super::export::{Offer, Wanted};
 use super::{Contents, Shared};
 
-/// How long whoever submits waits for what others know of an image.
-const SAID_WITHIN: Duration = Duration::from_millis(300);
+/// Maximum time that a submit or a plan waits for the nodes to report their images.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The members of the cluster, as where images come from. It does not keep the service alive, which keeps
 /// the executors.
@@ -29,9 +28,18 @@ impl fmt::Debug for Members {
 
 impl ImageSource for Members {
     fn bring<'a>(&'a self, image: &'a str, task: TaskId) -> BoxFuture<'a, Result<bool, String>> {
+        self.bring_by_id(image, image, task)
+    }
+
+    fn bring_by_id<'a>(
+        &'a self,
+        name: &'a str,
+        id: &'a str,
+        task: TaskId,
+    ) -> BoxFuture<'a, Result<bool, String>> {
         Box::pin(async move {
             match self.0.upgrade() {
-                Some(shared) => Contents { shared }.bring(image, task).await,
+                Some(shared) => Contents { shared }.bring(name, id, task).await,
                 None => Ok(false),
             }
         })
@@ -44,35 +52,28 @@ impl Contents {
         Arc::new(Members(Arc::downgrade(&self.shared)))
     }
 
-    /// The processors that run an image, in the words of nodes, if the cluster knows all about it: no
-    /// registry has it, and every other member says at once whether it has it.
-    pub(crate) async fn processors_of(&self, image: &str) -> Vec<String> {
-        let wanted = Wanted::Image(image.to_owned());
-        let here = self.offer(&wanted).await;
-        if here.as_ref().is_some_and(|offer| !offer.local) {
-            return Vec::new();
-        }
-        let answers = self.answers(&wanted, SAID_WITHIN).await;
-        let answers = answers.into_iter().map(|(_, answer)| answer);
-        let Some(there) = answers.collect::<Option<Vec<_>>>() else {
-            return Vec::new();
-        };
-        let offers: Vec<Offer> = here
-            .into_iter()
-            .chain(there.into_iter().flatten())
-            .collect();
-        if offers
-            .iter()
-            .any(|offer| !offer.local || offer.arch.is_empty())
-        {
-            return Vec::new();
-        }
-        let processors = offers.iter().flat_map(|offer| processors_for(&offer.arch));
-        let processors: BTreeSet<String> = processors.collect();
-        processors.into_iter().collect()
+    /// The node's container executor.
+    pub(crate) fn containers(&self) -> Containers {
+        self.shared.executor.containers().clone()
     }
 
-    async fn bring(&self, image: &str, task: TaskId) -> Result<bool, String> {
+    /// The images with this name, each with the ID of its node, and whether all nodes answered.
+    pub(crate) async fn find_images(&self, name: &str) -> (Vec<(String, Offer)>, bool) {
+        let wanted = Wanted::Image(name.to_owned());
+        let here = tokio::time::timeout(LOOKUP_TIMEOUT, self.offer(&wanted));
+        let (here, there) = tokio::join!(here, self.answers(&wanted, LOOKUP_TIMEOUT));
+        let there = there.into_iter().map(|(node, it)| (node.to_string(), it));
+        let answers: Vec<_> = there
+            .chain([(self.shared.me.id.clone(), here.ok())])
+            .collect();
+        let is_complete = answers.iter().all(|(_, answer)| answer.is_some());
+        let found = answers.into_iter();
+        let found = found.filter_map(|(node, answer)| Some((node, answer??)));
+        (found.collect(), is_complete)
+    }
+
+    /// Copies `image`, a name or an ID, from another node. Events call it `label`.
+    async fn bring(&self, label: &str, image: &str, task: TaskId) -> Result<bool, String> {
         let wanted = Wanted::Image(image.to_owned());
         let offers = self.offers(&wanted).await;
         let Some(engine) = self.shared.executor.container_engine() else {
@@ -91,7 +92,7 @@ impl Contents {
                 )),
             };
         }
-        let what = (format!("image {image}"), task);
+        let what = (format!("image {label}"), task);
         let (name, offer) = self.fetch_from(&fitting, &wanted, what).await?;
         self.load(image, name).await?;
         let containers = self.shared.executor.containers();

@@ -38,7 +38,7 @@ use crate::node::clock::Clock;
 use crate::node::task_rules::ImageFolders;
 use rate_limit::RateLimit;
 
-pub(crate) use export::Wanted;
+pub(crate) use export::{Offer, Wanted};
 pub(crate) use fetch::{Label, Trouble};
 pub(crate) use keep::keep;
 pub(crate) use stage::Stage;

@@ -21,6 +21,8 @@ use starling_wire::job::{
 use starling_wire::vm::DEFAULT_VM_GRACE_MS;
 use starling_wire::{After, JobSpec, Metric, Port, Restart, SpecError, Vm};
 
+pub(crate) use schedule::fill_in_time_zone;
+
 /// The longest name of a job.
 pub(crate) const MAX_NAME: usize = 128;
 /// The most tries a task may have.

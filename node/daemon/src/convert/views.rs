@@ -15,7 +15,7 @@ use starling_placement::Resources;
 use starling_wire::jobs::Progress;
 use starling_wire::{Health, JobId, JobSpec, NodeId};
 
-use super::updates;
+use super::{images, runs, updates};
 use crate::http::request_from_spec;
 use crate::node::clock::Dates;
 
@@ -159,6 +159,7 @@ pub(crate) fn summary(engine: &Engine, job: &Job, dates: Dates) -> JobSummary {
         stopped: job.counts.stopped,
         retries: job.tasks.iter().map(again).sum(),
         schedule: schedule(engine, job),
+        run_of: runs::run_of(&job.spec),
         update: updates::view(engine, job),
     }
 }
@@ -173,6 +174,7 @@ fn schedule(engine: &Engine, job: &Job) -> Option<ScheduleView> {
     Some(ScheduleView {
         next_at_ms: next.skip(1).take(3).map(|at| at * 1_000).collect(),
         last_at_ms: last.then_some(job.planned * 1_000),
+        last_run: None,
     })
 }
 
@@ -187,6 +189,7 @@ pub(crate) fn detail(engine: &Engine, job: &Job, tasks: bool, dates: Dates) -> J
             count: job.wanted(),
             ..request_from_spec(&job.spec)
         },
+        image_ids: images::recorded(&job.spec),
         owners: job
             .owners
             .iter()

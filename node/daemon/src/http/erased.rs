@@ -5,10 +5,10 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use starling_api::{
     Answer, ApiError, Changed, ClassView, CopyVolume, Drain, Event, ExecInput, ExecOutput,
-    ExecRequest, FaultRequest, FaultView, FaultsView, Health, InterferenceView, JobDetail,
-    JobSummary, LogChunk, NodeRef, NodeView, PartitionView, ResidentsView, ResultsView,
-    ServiceView, Stopped, Submitted, TaskLog, TokenView, TraefikView, VolumeDetail, VolumeProgress,
-    VolumeView, WhyView,
+    ExecRequest, FaultRequest, FaultView, FaultsView, Health, ImageStatus, InterferenceView,
+    JobDetail, JobSummary, LogChunk, NodeRef, NodeView, PartitionView, ResidentsView, ResultsView,
+    ServiceView, Stopped, Submitted, TaskLog, TokenView, TraefikView, Triggered, VolumeDetail,
+    VolumeProgress, VolumeView, WhyView,
 };
 use starling_content::Store;
 use starling_wire::JobSpec;
@@ -25,6 +25,8 @@ pub(super) trait ErasedBackend: Send + Sync {
     fn job_of_task(&self, task: TaskRef) -> Reply<'_, JobDetail>;
     fn stop(&self, target: StopTarget) -> Reply<'_, Stopped>;
     fn change(&self, job: JobRef, change: Change) -> Reply<'_, Changed>;
+    fn trigger(&self, job: JobRef) -> Reply<'_, Triggered>;
+    fn image_status(&self, job: JobRef) -> Reply<'_, ImageStatus>;
     fn exec(&self, task: TaskRef, request: ExecRequest) -> Reply<'_, ItemStream<ExecOutput>>;
     fn exec_input(&self, session: String, input: ExecInput) -> Reply<'_, ()>;
     fn why(&self, task: TaskRef) -> Reply<'_, WhyView>;
@@ -100,6 +102,14 @@ impl<B: Backend> ErasedBackend for B {
 
     fn change(&self, job: JobRef, change: Change) -> Reply<'_, Changed> {
         Box::pin(Backend::change(self, job, change))
+    }
+
+    fn trigger(&self, job: JobRef) -> Reply<'_, Triggered> {
+        Box::pin(Backend::trigger(self, job))
+    }
+
+    fn image_status(&self, job: JobRef) -> Reply<'_, ImageStatus> {
+        Box::pin(Backend::image_status(self, job))
     }
 
     fn why(&self, task: TaskRef) -> Reply<'_, WhyView> {

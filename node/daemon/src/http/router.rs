@@ -79,6 +79,8 @@ fn collected() -> OpenApiRouter<App> {
         .routes(routes!(jobs::restart))
         .routes(routes!(jobs::roll_back))
         .routes(routes!(jobs::scale))
+        .routes(routes!(jobs::trigger))
+        .routes(routes!(jobs::image))
         .routes(routes!(jobs::logs))
         .routes(routes!(content::send))
         .routes(routes!(content::offer, content::list))

@@ -36,6 +36,7 @@ pub(crate) fn summary() -> JobSummary {
         failed: 1,
         stopped: 0,
         schedule: None,
+        run_of: None,
         update: None,
         retries: 2,
     }
@@ -84,6 +85,7 @@ pub(crate) fn detail() -> JobDetail {
             memory: Some("64MiB".into()),
             ..JobRequest::new(["sh", "-c", "exit 0"])
         },
+        image_ids: Vec::new(),
         owners: vec![node_ref()],
         copies: 1,
         tasks: tasks(),

@@ -145,7 +145,7 @@ pub(super) fn volumes(
             }
             if text.starts_with('/') && !text.contains(':') {
                 let warning = format!(
-                    "what is written at {text} goes with each task; write NAME:{text} to keep it"
+                    "the volume at {text} has no name, and is empty when a task starts on another node; write NAME:{text} to keep the task with its data"
                 );
                 warnings.push(Fault::new(node.line, warning));
                 mounts.own.push(text);

@@ -8,6 +8,18 @@ use starling_wire::schedule::{DEFAULT_LATE_MS, Overlap};
 
 use super::from_spec_error;
 
+/// The time zone of this process.
+fn local_zone() -> String {
+    TimeZone::system().iana_name().unwrap_or("UTC").to_owned()
+}
+
+/// Gives a schedule without a time zone that of this process. Clients call this, since the daemon's zone may differ.
+pub(crate) fn fill_in_time_zone(request: &mut JobRequest) {
+    if request.schedule.is_some() {
+        request.time_zone.get_or_insert_with(local_zone);
+    }
+}
+
 pub(super) fn from_request(request: &JobRequest) -> Result<Option<Box<Schedule>>, ApiError> {
     let Some(pattern) = &request.schedule else {
         let given = [
@@ -25,10 +37,9 @@ pub(super) fn from_request(request: &JobRequest) -> Result<Option<Box<Schedule>>
             None => Ok(None),
         };
     };
-    let here = || TimeZone::system().iana_name().unwrap_or("UTC").to_owned();
     let schedule = Schedule {
         pattern: pattern.split_whitespace().collect::<Vec<_>>().join(" "),
-        time_zone: request.time_zone.clone().unwrap_or_else(here),
+        time_zone: request.time_zone.clone().unwrap_or_else(local_zone),
         overlap: match request.overlap {
             None | Some(OverlapPolicy::Skip) => Overlap::Skip,
             Some(OverlapPolicy::Allow) => Overlap::Allow,

@@ -169,7 +169,8 @@ function updateRow(element, job) {
   setText(state, next ? "scheduled" : updateState(job) ?? job.state);
   element.dataset.state = job.state;
   const parts = PARTS.filter(([part]) => job[part] > 0).map(([part, word]) => `${job[part]} ${word}`).join(", ");
-  const said = next ? `next at ${time(next)}` : parts;
+  const last = job.schedule?.last_run?.result;
+  const said = next ? `${last ? `last run ${last}, ` : ""}next at ${time(next)}` : parts;
   PARTS.forEach(([part], at) => setStyle(tasks.firstChild.children[at], { "flex-grow": job[part] }));
   tasks.firstChild.setAttribute("aria-label", said);
   setText(tasks.lastChild, said);

@@ -6,8 +6,8 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use serde::Deserialize;
 use starling_api::{
-    Answer, ApiError, Changed, JobDetail, JobRequest, JobSummary, ScaleRequest, Stopped, Submitted,
-    TaskLog, clipped,
+    Answer, ApiError, Changed, ImageStatus, JobDetail, JobRequest, JobSummary, ScaleRequest,
+    Stopped, Submitted, TaskLog, Triggered, clipped,
 };
 use starling_wire::JobId;
 use utoipa::IntoParams;
@@ -210,7 +210,7 @@ pub(in crate::http) async fn stop(
 
 /// Start a job's tasks anew
 ///
-/// One after the other, by an update to the same description.
+/// One after the other, by an update to the same description. A scheduled job is refused: use `trigger`.
 #[utoipa::path(
     post,
     path = "/v1/jobs/{id}/restart",
@@ -282,4 +282,49 @@ pub(in crate::http) async fn scale(
             .change(id.parse()?, Change::Scale(request.count))
             .await?,
     ))
+}
+
+/// Start a run of a scheduled job now
+///
+/// Returns when the run is on disk. The job's `overlap` applies, and its schedule is unchanged.
+#[utoipa::path(
+    post,
+    path = "/v1/jobs/{id}/trigger",
+    operation_id = "trigger_job",
+    tag = "jobs",
+    params(("id" = String, Path, description = "The job's id, a unique beginning of it, or its name")),
+    responses(
+        (status = 201, body = Triggered, description = "The run was created"),
+        (status = 404, body = ApiError, description = "No such job"),
+        (status = 409, body = ApiError, description = "The schedule was stopped"),
+        (status = 422, body = ApiError, description = "The job has no schedule, or `overlap` is `skip` and a run is active"),
+    )
+)]
+pub(in crate::http) async fn trigger(
+    State(app): State<App>,
+    Segment(id): Segment,
+) -> Reply<(StatusCode, Json<Triggered>)> {
+    let triggered = app.backend.trigger(id.parse()?).await?;
+    Ok((StatusCode::CREATED, Json(triggered)))
+}
+
+/// Check whether a job's image name refers to another image by now
+///
+/// Asks the container engines of all nodes, but no registry.
+#[utoipa::path(
+    get,
+    path = "/v1/jobs/{id}/image",
+    operation_id = "job_image",
+    tag = "jobs",
+    params(("id" = String, Path, description = "The job's id, a unique beginning of it, or its name")),
+    responses(
+        (status = 200, body = ImageStatus, description = "The recorded images, and newer ones"),
+        (status = 404, body = ApiError, description = "No such job"),
+    )
+)]
+pub(in crate::http) async fn image(
+    State(app): State<App>,
+    Segment(id): Segment,
+) -> Reply<Json<ImageStatus>> {
+    Ok(Json(app.backend.image_status(id.parse()?).await?))
 }
