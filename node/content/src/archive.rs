@@ -1,75 +1,45 @@
-//! A folder as an archive in tar's format, with all that a program may rely on when it finds its data elsewhere:
-//! whose each file is, its rights and times, and links wherever they lead.
+//! A directory as a tar archive, with owners, modes, modification times, extended attributes, holes and links.
 
-use std::fs::{self, File, Metadata};
+use std::collections::HashMap;
 use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Component, Path, PathBuf};
 
-use tar::{Archive, Builder, EntryType, Header};
+use tar::{Archive, Entry};
 
 use crate::ContentError;
+use crate::extents::Extents;
+use crate::member::{Attributes, END, Member, Xattrs, padding};
+use crate::walk::walk;
 
-/// Writes a folder, and what lies in it, as the folder `top` of an archive. Files may change meanwhile: each is
-/// written as long as it was when it was opened. Sockets, pipes and devices are left out.
-pub fn archive(folder: &Path, top: &str, to: impl Write) -> Result<(), ContentError> {
-    let mut builder = Builder::new(to);
-    let mut open = vec![(folder.to_owned(), PathBuf::from(top))];
-    while let Some((path, inside)) = open.pop() {
-        let failed = |error| ContentError::io("read", &path, error);
-        match add(&mut builder, &path, &inside) {
-            // What is gone by now was of no importance.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && path != folder => continue,
-            Err(error) => return Err(failed(error)),
-            Ok(false) => continue,
-            Ok(true) => {}
+/// Writes a directory tree as the directory `top` of an archive. Sockets, pipes and devices are skipped. The result is
+/// consistent only if nothing writes to the tree; [`Snapshot`](crate::Snapshot) copies a tree that is in use.
+pub fn archive(folder: &Path, top: &str, mut to: impl Write) -> Result<(), ContentError> {
+    let mut linked = HashMap::new();
+    walk(folder, &mut |found| {
+        let (path, meta) = (Path::new(top).join(found.path), &found.meta);
+        if meta.is_symlink() {
+            let target = found.target()?;
+            return to.write_all(&Attributes::of(meta, None)?.header(&path, Member::Symlink(&target))?);
         }
-        let entries = match fs::read_dir(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            entries => entries.map_err(failed)?,
-        };
-        let mut names = Vec::new();
-        for entry in entries {
-            names.push(entry.map_err(failed)?.file_name());
+        let file = found.open()?;
+        let attributes = Attributes::of(meta, Some(&file))?;
+        if meta.is_dir() {
+            return to.write_all(&attributes.header(&path, Member::Directory)?);
         }
-        // In the same order each time, the first last: what did not change gives the same bytes.
-        names.sort_unstable_by(|a, b| b.cmp(a));
-        open.extend(
-            names
-                .iter()
-                .map(|name| (path.join(name), inside.join(name))),
-        );
-    }
-    let finished = builder.into_inner().and_then(|mut to| to.flush());
+        if meta.nlink() > 1 {
+            let first = linked.entry(found.inode()).or_insert_with(|| path.clone());
+            if *first != path {
+                return to.write_all(&attributes.header(&path, Member::HardLink(first))?);
+            }
+        }
+        let extents = Extents::of(&file, meta.len())?;
+        to.write_all(&attributes.header(&path, Member::File(&extents))?)?;
+        extents.copy(&file, &mut to)?;
+        to.write_all(padding(extents.bytes()))
+    })?;
+    let finished = to.write_all(&END).and_then(|()| to.flush());
     finished.map_err(|error| ContentError::io("pack", folder, error))
-}
-
-/// Adds what lies at a path; says whether it is a folder.
-fn add(builder: &mut Builder<impl Write>, path: &Path, inside: &Path) -> io::Result<bool> {
-    let meta = fs::symlink_metadata(path)?;
-    if meta.is_symlink() {
-        let target = fs::read_link(path)?;
-        let mut header = header(&meta, EntryType::Symlink, 0);
-        builder.append_link(&mut header, inside, target)?;
-    } else if meta.is_dir() {
-        let mut header = header(&meta, EntryType::Directory, 0);
-        builder.append_data(&mut header, inside, io::empty())?;
-        return Ok(true);
-    } else if meta.is_file() {
-        let file = File::open(path)?;
-        let meta = file.metadata()?;
-        let mut header = header(&meta, EntryType::Regular, meta.len());
-        let data = file.chain(io::repeat(0)).take(meta.len());
-        builder.append_data(&mut header, inside, data)?;
-    }
-    Ok(false)
-}
-
-fn header(meta: &Metadata, kind: EntryType, size: u64) -> Header {
-    let mut header = Header::new_gnu();
-    header.set_metadata(meta);
-    header.set_entry_type(kind);
-    header.set_size(size);
-    header
 }
 
 /// Puts what an archive holds into a folder, and never outside of it. Files keep their owners if `owners`.
@@ -79,16 +49,47 @@ pub fn unpack(from: impl Read, into: &Path, owners: bool) -> Result<(), ContentE
     archive.set_preserve_mtime(true);
     archive.set_preserve_ownerships(owners);
     archive.set_overwrite(false);
-    archive
-        .unpack(into)
-        .map_err(|error| ContentError::io("unpack into", into, error))
+    let mut unpack = || {
+        std::fs::create_dir_all(into)?;
+        let mut directories = Vec::new();
+        for entry in archive.entries()? {
+            let mut entry = entry?;
+            if entry.header().entry_type().is_dir() {
+                directories.push(entry);
+            } else {
+                unpack_entry(&mut entry, into)?;
+            }
+        }
+        // Innermost first and after their files, because a directory may be read-only.
+        directories.sort_by(|a, b| b.path_bytes().cmp(&a.path_bytes()));
+        directories.iter_mut().try_for_each(|entry| unpack_entry(entry, into))
+    };
+    unpack().map_err(|error| ContentError::io("unpack into", into, with_causes(&error)))
+}
+
+fn unpack_entry(entry: &mut Entry<'_, impl Read>, into: &Path) -> io::Result<()> {
+    if !entry.unpack_in(into)? || entry.header().entry_type().is_pax_global_extensions() {
+        return Ok(());
+    }
+    let path = entry.path()?;
+    let parts = path.components();
+    let path: PathBuf = parts.filter(|part| matches!(part, Component::Normal(_))).collect();
+    Xattrs::of_entry(entry)?.apply(&into.join(path))
+}
+
+/// The messages of the tar crate name the file, and leave the reason to their source.
+fn with_causes(error: &io::Error) -> io::Error {
+    let first: &dyn std::error::Error = error;
+    let causes = std::iter::successors(Some(first), |error| error.source());
+    let causes: Vec<String> = causes.map(ToString::to_string).collect();
+    io::Error::new(error.kind(), causes.join(": "))
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use std::fs::Permissions;
+    use std::fs::{self, Permissions};
     use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 
     #[test]

@@ -6,12 +6,11 @@ use std::io;
 use starling_wire::Digest;
 
 use crate::list::{CHUNK, Chunk, Kind, List, MAX_CHUNKS};
+use crate::member::BLOCK;
 use crate::{ContentError, Store, digest};
 
-/// The size of a tar archive's blocks.
-const BLOCK: usize = 512;
 /// Smaller members are not worth chunks of their own.
-const WORTH_A_CUT: u64 = 64 << 10;
+pub(crate) const WORTH_A_CUT: u64 = 64 << 10;
 
 /// Takes a stream into a store. What was taken goes again unless it is finished.
 #[derive(Debug)]
@@ -32,6 +31,18 @@ impl Import {
         })
     }
 
+    /// Begins one whose caller decides where chunks end.
+    pub(crate) fn manual(store: &Store) -> Self {
+        Self {
+            store: store.clone(),
+            cutter: Cutter {
+                buffer: Vec::new(),
+                at: At::Anywhere,
+            },
+            chunks: Vec::new(),
+        }
+    }
+
     /// Takes the next bytes.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
         let mut full = Vec::new();
@@ -41,10 +52,7 @@ impl Import {
 
     /// The stream is over; returns the content's name and its list.
     pub fn finish(mut self) -> Result<(Digest, List), ContentError> {
-        let rest = std::mem::take(&mut self.cutter.buffer);
-        if !rest.is_empty() {
-            self.keep(&rest)?;
-        }
+        self.cut()?;
         let list = List {
             kind: Kind::File,
             head: 0,
@@ -56,17 +64,45 @@ impl Import {
         Ok((name, list))
     }
 
-    fn keep(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
-        if self.chunks.len() >= MAX_CHUNKS {
-            return Err(ContentError::unfit("stream", "it is larger than 400 GiB"));
-        }
+    pub(crate) fn chunks(&self) -> &[Chunk] {
+        &self.chunks
+    }
+
+    /// Ends the current chunk.
+    pub(crate) fn cut(&mut self) -> Result<(), ContentError> {
+        let rest = std::mem::take(&mut self.cutter.buffer);
+        if rest.is_empty() { Ok(()) } else { self.keep(&rest) }
+    }
+
+    /// Appends bytes as one chunk. They take room in the store only if it does not have that chunk.
+    pub(crate) fn keep(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
         let chunk = Chunk {
             hash: digest(bytes),
             len: u32::try_from(bytes.len()).unwrap_or(u32::MAX),
         };
+        self.append(chunk)?;
+        self.store.put(chunk.hash, bytes)
+    }
+
+    /// Appends `len` zeros as chunks of their own.
+    pub(crate) fn keep_zeros(&mut self, len: u64) -> Result<(), ContentError> {
+        let (whole, rest) = (len / CHUNK as u64, (len % CHUNK as u64) as usize);
+        if whole > 0 {
+            self.keep(&vec![0; CHUNK])?;
+            let zeros = self.chunks[self.chunks.len() - 1];
+            (1..whole).try_for_each(|_| self.append(zeros))?;
+        }
+        if rest == 0 { Ok(()) } else { self.keep(&vec![0; rest]) }
+    }
+
+    /// Appends a chunk by reference.
+    pub(crate) fn append(&mut self, chunk: Chunk) -> Result<(), ContentError> {
+        if self.chunks.len() >= MAX_CHUNKS {
+            return Err(ContentError::unfit("stream", "it is larger than 400 GiB"));
+        }
         self.store.loosen(chunk);
         self.chunks.push(chunk);
-        self.store.put(chunk.hash, bytes)
+        Ok(())
     }
 }
 

@@ -153,6 +153,11 @@ impl Index {
         }
     }
 
+    /// Ends the period after its last use in which a content is not evicted.
+    pub(crate) fn expire(&mut self, name: Digest, now: SystemTime) {
+        self.used(name, now.checked_sub(FRESH).unwrap_or(now));
+    }
+
     pub(crate) fn hold(&mut self, name: Digest, more: bool) {
         if let Some(kept) = self.lists.get_mut(&name) {
             kept.holds = if more {

@@ -17,14 +17,21 @@
 
 mod archive;
 mod beneath;
+mod changes;
+mod extents;
 mod glob;
 mod import;
 mod index;
 mod list;
 mod listing;
+mod member;
+mod normalize;
 mod pack;
 mod place;
+mod snapshot;
+mod staging;
 mod store;
+mod walk;
 mod whole;
 
 use std::io;
@@ -35,8 +42,10 @@ pub use glob::Pattern;
 pub use import::Import;
 pub use list::{CHUNK, Chunk, Kind, List, MAX_CHUNKS, MAX_LIST, digest};
 pub use listing::{Entry, MAX_ENTRIES, MAX_LISTING, Node};
+pub use normalize::{comment_header, normalize};
 pub use pack::{Packed, pack, pack_bytes, pack_matching};
 pub use place::{Owner, Placing};
+pub use snapshot::{Holes, Pass, Snapshot};
 pub use store::{Hold, Store};
 
 /// Why content cannot be packed, kept or placed.
@@ -91,7 +100,19 @@ pub enum ContentError {
     },
 }
 
+impl From<ContentError> for io::Error {
+    fn from(error: ContentError) -> Self {
+        Self::other(error)
+    }
+}
+
 impl ContentError {
+    /// As [`ContentError::io`], but recovers a `ContentError` that passed through I/O code.
+    pub(crate) fn from_io(what: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
+        let inner = source.downcast::<Self>();
+        inner.unwrap_or_else(|source| Self::io(what, path, source))
+    }
+
     pub(crate) fn io(what: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         Self::Io {
             what,

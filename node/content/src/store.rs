@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,11 +45,16 @@ struct Shared {
 pub struct Hold {
     shared: Arc<Shared>,
     name: Digest,
+    is_transient: bool,
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.shared.index().hold(self.name, false);
+        let mut index = self.shared.index();
+        index.hold(self.name, false);
+        if self.is_transient {
+            index.expire(self.name, SystemTime::now());
+        }
     }
 }
 
@@ -66,10 +72,14 @@ impl Shared {
         self.dir.join(CHUNKS).join(&name[..2]).join(&name)
     }
 
+    fn part_path(&self) -> PathBuf {
+        let number = self.next_part.fetch_add(1, Ordering::Relaxed);
+        self.dir.join(PART).join(number.to_string())
+    }
+
     /// Writes a file in one step.
     fn write(&self, path: &Path, bytes: &[u8]) -> Result<(), ContentError> {
-        let number = self.next_part.fetch_add(1, Ordering::Relaxed);
-        let part = self.dir.join(PART).join(number.to_string());
+        let part = self.part_path();
         let written = File::create(&part).and_then(|mut file| file.write_all(bytes));
         let moved = written.and_then(|()| match fs::rename(&part, path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -335,7 +345,28 @@ impl Store {
         Hold {
             shared: Arc::clone(&self.shared),
             name,
+            is_transient: false,
         }
+    }
+
+    /// As [`Store::hold`], but afterwards the content can be evicted at once unless it is pinned or held.
+    pub fn hold_transient(&self, name: Digest) -> Hold {
+        let mut hold = self.hold(name);
+        hold.is_transient = true;
+        hold
+    }
+
+    /// Creates a file without a name on the store's disk. It does not count against the bound.
+    pub(crate) fn temporary_file(&self) -> io::Result<File> {
+        let path = self.shared.part_path();
+        let mut options = File::options();
+        let file = options.read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        fs::remove_file(path).map(|()| file)
+    }
+
+    pub(crate) fn has_disk_space(&self, bytes: u64) -> bool {
+        let left = (self.shared.left)(&self.shared.dir);
+        left.is_ok_and(|left| left.saturating_sub(KEPT_FREE) >= bytes)
     }
 
     /// These contents are needed by jobs, and no others.

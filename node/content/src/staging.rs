@@ -1,0 +1,250 @@
+//! Where a snapshot keeps the data of files until its archive is written.
+//!
+//! | file | kept as | cost of reading it again |
+//! | --- | --- | --- |
+//! | small | a range of one temporary file | negligible |
+//! | large and idle | chunks in the store, usually those of the previous snapshot | hashing all of it |
+//! | large and busy | a reflink | independent of its data |
+//! | the same without reflinks | a temporary copy | comparing all of it, and writing the blocks that differ |
+//!
+//! Temporary files have no name, so a crash leaves none behind.
+
+use std::fs::File;
+use std::io;
+use std::num::NonZero;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use rustix::fs::{Mode, OFlags, ioctl_ficlone, openat};
+
+use crate::extents::{Extents, WINDOW, read_padded, read_window};
+use crate::import::WORTH_A_CUT;
+use crate::snapshot::Holes;
+use crate::{Import, Store};
+
+/// Maximum number of reflinks and temporary copies. Each holds a file descriptor.
+const MAX_COPIES: usize = 200;
+/// Maximum number of threads that compare one file.
+const MAX_THREADS: usize = 4;
+/// Bytes compared at a time; both buffers fit into the processor's cache.
+const COMPARED: usize = 128 << 10;
+/// Bytes written where a copy differs.
+const PATCHED: usize = 16 << 10;
+
+/// The data of a file as it was read.
+#[derive(Debug)]
+pub(crate) struct Staged {
+    pub(crate) extents: Extents,
+    place: Place,
+}
+
+#[derive(Debug)]
+enum Place {
+    /// At this offset of the spool.
+    Spool(u64),
+    /// One chunk for each window.
+    Store(Import),
+    Reflink(Copy),
+    Copy(Copy),
+}
+
+/// A temporary file that counts against [`MAX_COPIES`] while it exists.
+#[derive(Debug)]
+struct Copy {
+    file: File,
+    _slot: Arc<()>,
+}
+
+/// The temporary storage of one snapshot.
+#[derive(Debug)]
+pub(crate) struct Staging {
+    store: Store,
+    holes: Holes,
+    spool: File,
+    spooled: u64,
+    /// The directory in which reflinks are created; none once that has failed.
+    reflinks: Option<File>,
+    slots: Arc<()>,
+    /// Replaced reflinks. Deleting one takes time, so that waits until the writers run again.
+    retired: Vec<File>,
+    pub(crate) cancelled: Arc<AtomicBool>,
+}
+
+impl Staging {
+    pub(crate) fn new(
+        store: &Store,
+        root: File,
+        holes: Holes,
+        cancelled: Arc<AtomicBool>,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            spool: store.temporary_file()?,
+            store: store.clone(),
+            holes,
+            spooled: 0,
+            reflinks: Some(root),
+            slots: Arc::default(),
+            retired: Vec::new(),
+            cancelled,
+        })
+    }
+
+    pub(crate) fn release_retired(&mut self) {
+        self.retired.clear();
+    }
+
+    /// Reads the first `len` bytes of a file. `previous` is the result of its last reading.
+    pub(crate) fn read(
+        &mut self,
+        file: &File,
+        len: u64,
+        is_busy: bool,
+        previous: Option<Staged>,
+    ) -> io::Result<Staged> {
+        let mut extents = Extents::of(file, len)?;
+        if len < WORTH_A_CUT {
+            let extents = Extents::dense(len);
+            let offset = self.spooled;
+            self.spool.write_all_at(&read_window(file, &extents.ranges)?, offset)?;
+            self.spooled += len;
+            let place = Place::Spool(offset);
+            return Ok(Staged { extents, place });
+        }
+        if self.holes == Holes::Fill {
+            extents = extents.aligned(WINDOW);
+        }
+        // Previous chunks stay until the end of this call, so unchanged ones are not written again.
+        let (copy, _chunks) = match previous.map(|previous| previous.place) {
+            Some(Place::Copy(copy)) => (Some(copy), None),
+            Some(Place::Reflink(reflink)) => {
+                self.retired.push(reflink.file);
+                (None, None)
+            }
+            other => (None, other),
+        };
+        let place = match copy {
+            None if is_busy && extents.bytes() >= WINDOW => self.new_copy(file, &extents)?,
+            copy => copy.map(Place::Copy),
+        };
+        let place = match place {
+            Some(place) => place,
+            None => Place::Store(self.chunks(file, &extents)?),
+        };
+        if let Place::Copy(copy) = &place {
+            update(&copy.file, file, &extents, &self.cancelled)?;
+        }
+        Ok(Staged { extents, place })
+    }
+
+    /// A reflink, or else an empty temporary file; none if descriptors or disk space are short.
+    fn new_copy(&mut self, file: &File, extents: &Extents) -> io::Result<Option<Place>> {
+        if Arc::strong_count(&self.slots) > MAX_COPIES {
+            return Ok(None);
+        }
+        let _slot = Arc::clone(&self.slots);
+        if let Some(directory) = &self.reflinks {
+            let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+            let clone = openat(directory, ".", flags, Mode::RUSR | Mode::WUSR);
+            match clone.and_then(|clone| ioctl_ficlone(&clone, file).map(|()| clone)) {
+                Ok(clone) => {
+                    let file = clone.into();
+                    return Ok(Some(Place::Reflink(Copy { file, _slot })));
+                }
+                Err(_) => self.reflinks = None,
+            }
+        }
+        // The copy and its chunks exist at the same time.
+        if !self.store.has_disk_space(extents.bytes().saturating_mul(2)) {
+            return Ok(None);
+        }
+        let file = self.store.temporary_file()?;
+        Ok(Some(Place::Copy(Copy { file, _slot })))
+    }
+
+    fn chunks(&self, file: &File, extents: &Extents) -> io::Result<Import> {
+        let mut chunks = Import::manual(&self.store);
+        for window in extents.windows() {
+            check(&self.cancelled)?;
+            chunks.keep(&read_window(file, &window)?)?;
+        }
+        Ok(chunks)
+    }
+
+    /// Appends the data of a file to an archive. A large file starts and ends at a chunk boundary.
+    pub(crate) fn write(&self, staged: &Staged, to: &mut Import) -> io::Result<()> {
+        let Staged { extents, place } = staged;
+        let read;
+        let chunks = match place {
+            Place::Spool(offset) => {
+                let mut bytes = vec![0; extents.len as usize];
+                self.spool.read_exact_at(&mut bytes, *offset)?;
+                return Ok(to.push(&bytes)?);
+            }
+            Place::Store(chunks) => chunks,
+            Place::Reflink(copy) | Place::Copy(copy) => {
+                read = self.chunks(&copy.file, extents)?;
+                &read
+            }
+        };
+        to.cut()?;
+        let mut end = 0;
+        for (window, chunk) in extents.windows().iter().zip(chunks.chunks()) {
+            if self.holes == Holes::Fill {
+                to.keep_zeros(window[0].start - end)?;
+                end = window[0].end;
+            }
+            to.append(*chunk)?;
+        }
+        if self.holes == Holes::Fill {
+            to.keep_zeros(extents.len - end)?;
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn check(cancelled: &AtomicBool) -> io::Result<()> {
+    match cancelled.load(Ordering::Relaxed) {
+        true => Err(io::Error::other("the snapshot was cancelled")),
+        false => Ok(()),
+    }
+}
+
+/// Makes `copy` equal to `file` within the extents.
+fn update(copy: &File, file: &File, extents: &Extents, cancelled: &AtomicBool) -> io::Result<()> {
+    copy.set_len(extents.len)?;
+    let ranges = extents.windows().concat();
+    let threads = thread::available_parallelism().map_or(1, NonZero::get);
+    let share = ranges.len().div_ceil(threads.min(MAX_THREADS)).max(16);
+    thread::scope(|scope| {
+        let workers = ranges.chunks(share).map(|ranges| {
+            thread::Builder::new().spawn_scoped(scope, move || patch(copy, file, ranges, cancelled))
+        });
+        let workers = workers.collect::<io::Result<Vec<_>>>()?;
+        workers.into_iter().try_for_each(|worker| {
+            let panicked = |_| Err(io::Error::other("a thread of the snapshot panicked"));
+            worker.join().unwrap_or_else(panicked)
+        })
+    })
+}
+
+fn patch(copy: &File, file: &File, ranges: &[Range<u64>], cancelled: &AtomicBool) -> io::Result<()> {
+    let (mut new, mut old) = (vec![0; COMPARED], vec![0; COMPARED]);
+    for range in ranges {
+        check(cancelled)?;
+        for offset in range.clone().step_by(COMPARED) {
+            let len = (range.end - offset).min(COMPARED as u64) as usize;
+            read_padded(file, &mut new[..len], offset)?;
+            copy.read_exact_at(&mut old[..len], offset)?;
+            let blocks = new[..len].chunks(PATCHED).zip(old[..len].chunks(PATCHED));
+            for (at, (new, old)) in (offset..).step_by(PATCHED).zip(blocks) {
+                if new != old {
+                    copy.write_all_at(new, at)?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
