@@ -12,13 +12,16 @@
 //! ```
 
 mod addresses;
+mod assignments;
 mod caller;
 mod connection;
 mod datagrams;
 mod directory;
 mod dns;
 mod endpoint;
+mod handover;
 mod here;
+mod limit;
 mod machine;
 mod members;
 mod namespace;
@@ -31,7 +34,9 @@ mod segment;
 mod serve;
 mod splice;
 
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::OptionFuture;
 use starling_exec::Executors;
@@ -43,13 +48,16 @@ pub(crate) use connection::Connection;
 pub(crate) use directory::{Directory, Place};
 #[cfg(test)]
 pub(crate) use endpoint::tests::endpoint;
+pub(crate) use handover::Handover;
 use networks::Networks;
 pub(crate) use processes::{ForProcesses, variables};
 use proxies::Proxies;
-use proxy::Room;
 
 /// The label of a node whose containers find those of other nodes by name.
 pub(crate) const LABEL: &str = "container-names";
+
+/// How long sockets of the previous daemon stay open without a user. The container engine may be slow to answer.
+const INHERIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Begins to answer for names: who can be reached, how processes here reach them, and what keeps all that up to date as
 /// long as it is polled. Programs that are no tasks are answered if that is wanted.
@@ -57,25 +65,32 @@ pub(crate) fn begin(
     net: Net,
     engine: Handle,
     executors: &Executors,
+    data_dir: &Path,
     for_machine: bool,
 ) -> (
     Directory,
     ForProcesses,
+    Handover,
     impl Future<Output = ()> + Send + 'static,
 ) {
     let (directory, watched) = Directory::new(net, engine, executors.clone());
-    let room = Room::default();
-    let proxies = Proxies::new(directory.clone(), room.clone());
+    let handover = Handover::inherit(std::io::stdin());
+    proxy::resume(&handover, &directory);
+    let proxies = Proxies::new(directory.clone(), handover.clone(), data_dir);
     let networks = Networks::new(proxies.clone());
     let containers = executors.containers();
     containers.resolve_by(Arc::new(networks.clone()));
     let networks = networks.keep(executors.clone());
-    let processes = ForProcesses::new(directory.clone(), room);
+    let processes = ForProcesses::new(proxies.clone());
     let machine = for_machine.then(|| machine::serve(proxies.clone()));
-    let kept = (proxies.keep(), processes.clone().keep());
+    let for_processes = processes.clone().keep();
+    let release = async move {
+        tokio::time::sleep(INHERIT_TIMEOUT).await;
+        proxies.handover().release_inherited();
+    };
     let all = async {
         let machine = OptionFuture::from(machine);
-        tokio::join!(watched, networks, kept.0, kept.1, machine);
+        tokio::join!(watched, networks, for_processes, machine, release);
     };
-    (directory, processes, all)
+    (directory, processes, handover, all)
 }

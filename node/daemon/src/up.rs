@@ -9,9 +9,10 @@ mod machine;
 mod services;
 mod signals;
 
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use crate::cli::{CliError, LogFormat, UpArgs};
@@ -35,7 +36,7 @@ pub(crate) fn up(args: UpArgs) -> Result<ExitCode, CliError> {
     runtime.shutdown_timeout(Duration::from_secs(1));
     match result? {
         Ended::With(code) => Ok(code),
-        Ended::Restarts => Err(begin_anew(&exe?)),
+        Ended::Restarts(sockets) => Err(begin_anew(&exe?, sockets)),
     }
 }
 
@@ -43,13 +44,13 @@ pub(crate) fn up(args: UpArgs) -> Result<ExitCode, CliError> {
 pub(crate) enum Ended {
     /// It is over.
     With(ExitCode),
-    /// Another one takes its place, in this process.
-    Restarts,
+    /// Another daemon replaces it in this process, and inherits the service sockets if there are any.
+    Restarts(Option<OwnedFd>),
 }
 
 /// Becomes the program that is there now, with the flags of this start that are for more than one. Returns only if that
 /// fails; whoever looks after the daemon starts it again then.
-pub(crate) fn begin_anew(exe: &Path) -> CliError {
+pub(crate) fn begin_anew(exe: &Path, sockets: Option<OwnedFd>) -> CliError {
     let mut args = Vec::new();
     let mut given = std::env::args_os().skip(1);
     while let Some(arg) = given.next() {
@@ -61,7 +62,11 @@ pub(crate) fn begin_anew(exe: &Path) -> CliError {
             _ => args.push(arg),
         }
     }
-    let error = std::process::Command::new(exe).args(args).exec();
+    let input = sockets.map_or_else(Stdio::inherit, Stdio::from);
+    let error = std::process::Command::new(exe)
+        .args(args)
+        .stdin(input)
+        .exec();
     CliError::Other(format!("{}: {error}", exe.display()))
 }
 
@@ -140,7 +145,7 @@ async fn run(mut args: UpArgs) -> Result<Ended, CliError> {
                 error,
                 "this machine did not become a member; it goes on alone"
             );
-            return Ok(Ended::Restarts);
+            return Ok(Ended::Restarts(None));
         }
     }
     joined

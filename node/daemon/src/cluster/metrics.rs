@@ -2,6 +2,7 @@
 //! and never falls while the process lives, all else is what it is now.
 
 mod ingress;
+mod services;
 mod work;
 
 use std::fmt::{Display, Write as _};
@@ -15,6 +16,7 @@ use starling_net::{ClassStats, NetStats};
 use crate::ingress::Ingress;
 use crate::node::felt::Felt;
 use crate::node::latency::Latency;
+pub(super) use services::service_connections;
 
 /// All of it; `residents` are the tasks that run here.
 pub(super) fn text(

@@ -153,7 +153,7 @@ impl NodeService {
         let text = move |engine: &Engine| {
             metrics::text(engine, &net, &felt, &latency, &residents.tasks, &ingress)
         };
-        self.read(text).await
+        Ok(self.read(text).await? + &metrics::service_connections(&self.services))
     }
 }
 

@@ -282,7 +282,7 @@ impl Faults {
             std::process::exit(0);
         }
         let error = match &self.0.exe {
-            Ok(exe) => crate::up::begin_anew(exe).to_string(),
+            Ok(exe) => crate::up::begin_anew(exe, None).to_string(),
             Err(error) => error.to_string(),
         };
         tracing::error!(

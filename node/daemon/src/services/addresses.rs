@@ -33,6 +33,11 @@ impl Range {
         self.last.into()
     }
 
+    /// Whether an address is one of those for names.
+    pub(super) fn contains(self, address: Ipv4Addr) -> bool {
+        (self.last - self.names..self.last).contains(&address.into())
+    }
+
     /// The address for a name: the same each time, unless that is taken.
     pub(super) fn choose(self, name: &str, taken: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
         let first = number_of(name) % self.names;
@@ -50,10 +55,10 @@ pub(super) fn number_of(text: &str) -> u32 {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn network(gateway: &str, prefix: u8) -> SharedNetwork {
+    pub(in super::super) fn network(gateway: &str, prefix: u8) -> SharedNetwork {
         SharedNetwork {
             name: "shop".into(),
             gateway: gateway.parse().unwrap(),

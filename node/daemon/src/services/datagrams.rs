@@ -139,7 +139,7 @@ pub(super) async fn serve(proxy: Proxy, socket: UdpSocket) {
             None | Some(Err(mpsc::error::TrySendError::Closed(_))) => datagram,
             Some(Ok(()) | Err(mpsc::error::TrySendError::Full(_))) => continue,
         };
-        let Some(room) = proxy.room.take() else {
+        let Some(room) = proxy.directory.outbound().acquire() else {
             continue;
         };
         let (client, asked) = mpsc::channel(QUEUE);

@@ -8,16 +8,17 @@ use std::time::Duration;
 use rand::RngExt as _;
 use starling_exec::Executors;
 use starling_net::Net;
-use starling_wire::NodeId;
-use tokio::sync::{OnceCell, Semaphore, watch};
+use starling_wire::{NodeId, Transport};
+use tokio::sync::{OnceCell, watch};
 use tokio::time::timeout;
 
+use super::assignments::Ports;
 use super::caller::Caller;
 use super::connection::{Connection, Counts, Key, Way};
 use super::endpoint::{Endpoint, Told, Wanted};
-use super::here::Here;
+use super::here::{Here, Ready};
+use super::limit::ConnectionLimit;
 use super::members;
-use super::serve::MAX_CONNECTIONS;
 use crate::node::handle::Handle;
 
 /// How many bytes of a connection are passed on at a time.
@@ -47,8 +48,8 @@ struct Shared {
     net: Net,
     engine: Handle,
     here: Here,
-    /// Room for connections of other members to tasks here.
-    room: Arc<Semaphore>,
+    inbound: ConnectionLimit,
+    outbound: ConnectionLimit,
     /// What each other member tells; none of one that was asked and tells nothing.
     told: Mutex<BTreeMap<NodeId, Option<Told>>>,
     /// How many connections lead from here to each task.
@@ -58,6 +59,22 @@ struct Shared {
     /// How many members are to be heard; none before it was looked who is there.
     members: watch::Sender<Option<usize>>,
     settled: OnceCell<()>,
+}
+
+/// Notifies of changes to the tasks in a [`Directory`].
+pub(super) struct Changes {
+    local: watch::Receiver<Option<Arc<Ready>>>,
+    remote: watch::Receiver<Option<usize>>,
+}
+
+impl Changes {
+    /// Waits for the next change; `None` when the daemon exits.
+    pub(super) async fn next(&mut self) -> Option<()> {
+        tokio::select! {
+            changed = self.local.changed() => changed.ok(),
+            changed = self.remote.changed() => changed.ok(),
+        }
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -78,7 +95,8 @@ impl Directory {
             net,
             engine,
             here,
-            room: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            inbound: ConnectionLimit::inbound(),
+            outbound: ConnectionLimit::outbound(),
             told: Mutex::default(),
             open: Counts::default(),
             follows: watch::Sender::new(false),
@@ -123,12 +141,37 @@ impl Directory {
         self.places(|endpoint| wanted.is_met_by(endpoint))
     }
 
-    /// The index of the ready task on this node, of those that are meant, to which the fewest connections lead.
-    pub(super) fn least_busy_here(&self, wanted: &Wanted) -> Option<u32> {
-        let ready = self.ready(wanted).into_iter();
-        let here = ready.filter(|place| place.node == self.shared.me);
-        here.min_by_key(|place| self.open_to(place.endpoint.key()))
-            .map(|place| place.endpoint.task.index)
+    pub(super) fn changes(&self) -> Changes {
+        Changes {
+            local: self.shared.here.listen(),
+            remote: self.shared.members.subscribe(),
+        }
+    }
+
+    /// The containers of a service on this node that are not ready.
+    fn unready(&self, wanted: &Wanted) -> Vec<Place> {
+        let here = self.shared.here.ready();
+        let unready = here.iter().flat_map(|here| &here.unready);
+        let place = |endpoint: &Endpoint| Place {
+            node: self.shared.me,
+            endpoint: endpoint.clone(),
+        };
+        let unready = unready.filter(|endpoint| wanted.is_met_by(endpoint));
+        unready.map(place).collect()
+    }
+
+    /// The ports of a service's tasks; `None` if it has neither a ready task nor a container on this node.
+    pub(super) fn ports(&self, wanted: &Wanted) -> Option<Ports> {
+        let places = [self.ready(wanted), self.unready(wanted)].concat();
+        let ports = places.iter().flat_map(|place| {
+            [Transport::Tcp, Transport::Udp]
+                .into_iter()
+                .flat_map(|transport| {
+                    let ports = place.endpoint.ports(transport).iter();
+                    ports.map(move |port| (transport, *port))
+                })
+        });
+        (!places.is_empty()).then(|| ports.collect())
     }
 
     /// All ready tasks that can be reached and are so.
@@ -171,14 +214,20 @@ impl Directory {
         port: u16,
         caller: Option<Caller>,
     ) -> io::Result<Connection<W>> {
-        let ready = self.ready(wanted).into_iter();
-        let ready = ready.filter_map(|place| {
-            let ports = place.endpoint.ports(W::TRANSPORT);
-            let mut ports = ports.iter().copied();
-            let port = ports.find(|own| port == 0 || *own == port)?;
-            Some((place, port))
-        });
-        let ready: Vec<_> = ready.collect();
+        let with_port = |places: Vec<Place>| -> Vec<(Place, u16)> {
+            let places = places.into_iter().filter_map(|place| {
+                let ports = place.endpoint.ports(W::TRANSPORT);
+                let mut ports = ports.iter().copied();
+                let port = ports.find(|own| port == 0 || *own == port)?;
+                Some((place, port))
+            });
+            places.collect()
+        };
+        let mut ready = with_port(self.ready(wanted));
+        if ready.is_empty() && wanted.local_first {
+            // Peers may have to reach each other before they can become ready.
+            ready = with_port(self.unready(wanted));
+        }
         if ready.is_empty() {
             let text = match port {
                 0 => format!("no task of {wanted} is ready"),
@@ -186,7 +235,13 @@ impl Directory {
             };
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
-        self.connect_to(ready, caller).await
+        let (preferred, others): (Vec<_>, Vec<_>) = ready
+            .into_iter()
+            .partition(|(place, _)| !wanted.local_first || place.node == self.shared.me);
+        match self.connect_to(preferred, caller).await {
+            Err(_) if !others.is_empty() => self.connect_to(others, caller).await,
+            connected => connected,
+        }
     }
 
     /// Connects to one of these tasks, each at its port.
@@ -258,8 +313,14 @@ impl Directory {
         &self.shared.here
     }
 
-    pub(super) fn room(&self) -> &Arc<Semaphore> {
-        &self.shared.room
+    /// Limits connections from other nodes to tasks on this node.
+    pub(crate) fn inbound(&self) -> &ConnectionLimit {
+        &self.shared.inbound
+    }
+
+    /// Limits connections from clients on this node.
+    pub(crate) fn outbound(&self) -> &ConnectionLimit {
+        &self.shared.outbound
     }
 
     /// Takes in what a member tells; none if it tells nothing, or not any more.

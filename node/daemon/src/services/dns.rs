@@ -3,18 +3,21 @@
 //! neither questions nor connections.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
+use starling_wire::Transport;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::handover::Listener;
+use super::namespace::Namespace;
 use super::resolv_conf;
 
 /// The port of resolvers.
@@ -44,7 +47,17 @@ pub(super) enum Known {
 /// Who knows names.
 pub(super) trait Names: Send + Sync + 'static {
     /// What is known of a name, in lower case and without a dot at its end; none if others are to be asked.
-    fn look_up(&self, name: &str, kind: RecordType) -> impl Future<Output = Option<Known>> + Send;
+    fn look_up(
+        &self,
+        name: &str,
+        kind: RecordType,
+        client: IpAddr,
+    ) -> impl Future<Output = Option<Known>> + Send;
+
+    /// The servers to which other queries are forwarded.
+    fn upstream(&self) -> impl Future<Output = Vec<IpAddr>> + Send {
+        resolv_conf::of_machine()
+    }
 
     /// Whether somebody at this address may ask.
     fn admits(&self, from: IpAddr) -> bool;
@@ -55,18 +68,19 @@ pub(super) trait Names: Send + Sync + 'static {
 pub(super) struct Sockets {
     udp: UdpSocket,
     tcp: TcpListener,
+    _registered: Vec<Listener>,
 }
 
 impl Sockets {
-    /// Opens them at the port that resolvers have, where the calling thread is.
-    pub(super) fn open(address: Ipv4Addr) -> io::Result<Self> {
-        let udp = std::net::UdpSocket::bind((address, PORT))?;
-        let tcp = std::net::TcpListener::bind((address, PORT))?;
-        udp.set_nonblocking(true)?;
-        tcp.set_nonblocking(true)?;
+    /// Opens them at the DNS port of an address in a namespace.
+    pub(super) fn open(namespace: &Namespace, address: Ipv4Addr) -> io::Result<Self> {
+        let at = SocketAddrV4::new(address, PORT);
+        let udp = namespace.listen(Transport::Udp, at)?;
+        let tcp = namespace.listen(Transport::Tcp, at)?;
         Ok(Self {
-            udp: UdpSocket::from_std(udp)?,
-            tcp: TcpListener::from_std(tcp)?,
+            udp: udp.udp()?,
+            tcp: tcp.tcp()?,
+            _registered: vec![udp, tcp],
         })
     }
 }
@@ -98,9 +112,11 @@ async fn serve_udp(socket: Arc<UdpSocket>, names: Arc<impl Names>, room: Arc<Sem
         );
         tokio::spawn(async move {
             let _room = room;
-            let answer = match answer(&question, &*names).await {
+            let answer = match answer(&question, &*names, from.ip()).await {
                 Some(answer) => Some(answer),
-                None => ask_others(&question).await.or_else(|| fail(&question)),
+                None => ask_others(&question, &*names)
+                    .await
+                    .or_else(|| fail(&question)),
             };
             if let Some(answer) = answer {
                 let _ = socket.send_to(&answer, from).await;
@@ -123,9 +139,9 @@ async fn serve_tcp(listener: TcpListener, names: Arc<impl Names>, room: Arc<Sema
         tokio::spawn(async move {
             let _room = room;
             while let Ok(Ok(question)) = timeout(WITHIN, read(&mut stream)).await {
-                let answer = match answer(&question, &*names).await {
+                let answer = match answer(&question, &*names, from.ip()).await {
                     Some(answer) => Some(answer),
-                    None => ask_others_by_tcp(&question)
+                    None => ask_others_by_tcp(&question, &*names)
                         .await
                         .or_else(|| fail(&question)),
                 };
@@ -156,11 +172,11 @@ async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
 }
 
 /// The answer to a question, if this node knows it.
-async fn answer(question: &[u8], names: &impl Names) -> Option<Vec<u8>> {
+async fn answer(question: &[u8], names: &impl Names, client: IpAddr) -> Option<Vec<u8>> {
     let message = Message::from_vec(question).ok()?;
     let query = the_query(&message)?;
     let name = query.name().to_lowercase().to_ascii();
-    let known = names.look_up(name.trim_end_matches('.'), query.query_type());
+    let known = names.look_up(name.trim_end_matches('.'), query.query_type(), client);
     let mut code = ResponseCode::NoError;
     let records = match known.await? {
         Known::Address(address) => vec![RData::A(A(address))],
@@ -212,9 +228,9 @@ fn fail(question: &[u8]) -> Option<Vec<u8>> {
     reply(&message, query, ResponseCode::ServFail).to_vec().ok()
 }
 
-/// The answer of the first of the machine's resolvers that has one.
-async fn ask_others(question: &[u8]) -> Option<Vec<u8>> {
-    for resolver in resolv_conf::of_machine().await {
+/// The first answer of an upstream server.
+async fn ask_others(question: &[u8], names: &impl Names) -> Option<Vec<u8>> {
+    for resolver in names.upstream().await {
         let asked = timeout(WITHIN / 2, ask(resolver, question)).await;
         if let Ok(Ok(answer)) = asked {
             return Some(answer);
@@ -242,8 +258,8 @@ async fn ask(resolver: IpAddr, question: &[u8]) -> io::Result<Vec<u8>> {
     }
 }
 
-async fn ask_others_by_tcp(question: &[u8]) -> Option<Vec<u8>> {
-    for resolver in resolv_conf::of_machine().await {
+async fn ask_others_by_tcp(question: &[u8], names: &impl Names) -> Option<Vec<u8>> {
+    for resolver in names.upstream().await {
         let asked = async {
             let mut stream = TcpStream::connect((resolver, PORT)).await?;
             write(&mut stream, question).await?;
@@ -260,10 +276,12 @@ async fn ask_others_by_tcp(question: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
+    const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
     struct Two;
 
     impl Names for Two {
-        async fn look_up(&self, name: &str, kind: RecordType) -> Option<Known> {
+        async fn look_up(&self, name: &str, kind: RecordType, _: IpAddr) -> Option<Known> {
             match (name, kind) {
                 ("db", RecordType::A) => Some(Known::Address(Ipv4Addr::new(10, 0, 0, 9))),
                 ("db", RecordType::SRV) => Some(Known::Tasks(vec![(5432, "0.db.internal".into())])),
@@ -288,7 +306,7 @@ mod tests {
     async fn what_is_known_is_answered_and_the_rest_is_not() {
         let ask = async |name: &str, kind| {
             let question = question(name, kind);
-            let answer = answer(&question, &Two).await?;
+            let answer = answer(&question, &Two, CLIENT).await?;
             assert_eq!(answer[..2], question[..2]);
             let answer = Message::from_vec(&answer).unwrap();
             assert_eq!(answer.metadata.response_code, ResponseCode::NoError);
@@ -307,7 +325,7 @@ mod tests {
     #[tokio::test]
     async fn garbage_is_no_question() {
         for garbage in [&b""[..], b"x", &[0; 12], &[0xff; 600]] {
-            assert_eq!(answer(garbage, &Two).await, None);
+            assert_eq!(answer(garbage, &Two, CLIENT).await, None);
             assert!(fail(garbage).is_none());
         }
     }
@@ -319,7 +337,11 @@ mod tests {
             // The same port for both may be taken by somebody else.
             let udp = UdpSocket::bind(at).await.unwrap();
             if let Ok(tcp) = TcpListener::bind(udp.local_addr().unwrap()).await {
-                break Sockets { udp, tcp };
+                break Sockets {
+                    udp,
+                    tcp,
+                    _registered: Vec::new(),
+                };
             }
         };
         let at = sockets.udp.local_addr().unwrap();

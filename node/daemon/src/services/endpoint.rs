@@ -77,7 +77,7 @@ impl Told {
 }
 
 /// What tasks have in common that do the same for others.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) enum Service {
     /// The jobs of this name in a project; those without a project have an empty one.
     Job { project: String, name: String },
@@ -96,11 +96,13 @@ impl fmt::Display for Service {
 }
 
 /// Whom somebody wants to talk to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Wanted {
     pub(crate) service: Service,
     /// Only this task of it.
     pub(crate) index: Option<u32>,
+    /// Prefers tasks on this node to less busy ones elsewhere, and accepts a starting one if no task is ready.
+    pub(crate) local_first: bool,
 }
 
 impl From<Service> for Wanted {
@@ -108,6 +110,7 @@ impl From<Service> for Wanted {
         Self {
             service,
             index: None,
+            local_first: false,
         }
     }
 }
@@ -180,7 +183,10 @@ pub(crate) mod tests {
             (alias("zoo", "db"), None, false),
             (alias("shop", "web"), None, false),
         ] {
-            let wanted = Wanted { service, index };
+            let wanted = Wanted {
+                index,
+                ..service.into()
+            };
             assert_eq!(wanted.is_met_by(&endpoint(1)), met, "{wanted}");
         }
     }

@@ -2,26 +2,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::join_all;
 use starling_engine::Engine;
 use starling_exec::{Executors, shared_networks};
 use starling_wire::{Epoch, JobId, JobSpec, TaskId, Transport};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::caller::Caller;
-use super::endpoint::{Endpoint, Told};
+use super::endpoint::{Endpoint, Told, Wanted};
 use crate::node::handle::Handle;
 use crate::node::task_port::{self, Port};
 
 /// How often it is looked what is ready.
 const LOOK: Duration = Duration::from_millis(100);
-/// How often it is looked at which ports a container listens: of one that listens already, and of one that does not.
-const PORTS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_millis(200));
+/// The shortest and the longest interval between two scans for the ports at which a container listens.
+const SCAN_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// Maximum time for the container engine to report a container's addresses.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Key = (TaskId, Epoch);
 /// A port, and how it is spoken to.
@@ -31,8 +34,42 @@ type Door = (Transport, u16);
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Ready {
     pub(super) told: Told,
+    /// The containers that other nodes do not learn of, because they are not ready or have no port. Their names resolve on
+    /// this node. Only those that are still starting have ports.
+    pub(super) unready: Vec<Endpoint>,
     /// How the ports of each of its tasks are reached.
     ways: BTreeMap<Key, BTreeMap<Door, Port>>,
+}
+
+/// The ports at which a container was found to listen.
+struct Scan {
+    /// When the container was first seen, or became ready. It opens most of its ports soon after.
+    since: Instant,
+    due: Instant,
+    was_ready: bool,
+    found: BTreeSet<Door>,
+}
+
+impl Scan {
+    const fn new(now: Instant, was_ready: bool) -> Self {
+        Self {
+            since: now,
+            due: now,
+            was_ready,
+            found: BTreeSet::new(),
+        }
+    }
+
+    fn record(&mut self, now: Instant, found: BTreeSet<Door>) {
+        let (shortest, longest) = SCAN_INTERVAL;
+        let longest = if found.is_empty() {
+            2 * shortest
+        } else {
+            longest
+        };
+        self.due = now + ((now - self.since) / 30).clamp(shortest, longest);
+        self.found = found;
+    }
 }
 
 /// The ready tasks of this node. It looks at them as long as somebody listens.
@@ -45,6 +82,8 @@ pub(super) struct Here {
     executors: Executors,
     /// Where containers were found.
     addresses: Arc<Mutex<BTreeMap<(Key, Door), SocketAddr>>>,
+    /// The addresses of containers in all their networks, as far as they were needed.
+    own_addresses: Arc<Mutex<BTreeMap<Key, Vec<IpAddr>>>>,
 }
 
 impl Here {
@@ -54,6 +93,7 @@ impl Here {
             asked: Arc::default(),
             executors,
             addresses: Arc::default(),
+            own_addresses: Arc::default(),
         }
     }
 
@@ -99,48 +139,60 @@ impl Here {
         &self,
         running: Vec<Running>,
         leaving: Vec<Key>,
-        ports: &mut BTreeMap<Key, (Instant, BTreeSet<Door>)>,
+        ports: &mut BTreeMap<Key, Scan>,
     ) -> Ready {
         let now = Instant::now();
-        let (mut endpoints, mut ways) = (Vec::new(), BTreeMap::new());
+        let (mut endpoints, mut unready, mut ways) = (Vec::new(), Vec::new(), BTreeMap::new());
         let there: BTreeSet<Key> = running.iter().map(|task| task.endpoint.key()).collect();
         ports.retain(|key, _| there.contains(key));
         for Running {
             mut endpoint,
             mut ways_in,
             apart,
+            runs,
+            is_ready,
         } in running
         {
             let key = endpoint.key();
-            if let Some(proxied) = apart {
-                let (due, found) = ports.entry(key).or_insert((now, BTreeSet::new()));
-                if *due <= now {
-                    *found = self.ports_of(key).await;
-                    *due = now + if found.is_empty() { PORTS.1 } else { PORTS.0 };
+            let scan = ports.entry(key).or_insert_with(|| Scan::new(now, is_ready));
+            if is_ready && !scan.was_ready {
+                *scan = Scan::new(now, true);
+            }
+            // A task that is stopping, or is no longer ready, gets no connections.
+            let is_starting = runs && !scan.was_ready;
+            if let Some(proxied) = apart.filter(|_| is_ready || is_starting) {
+                if scan.due <= now {
+                    scan.record(now, self.ports_of(key).await);
                 }
-                for door in found.iter() {
+                for door in &scan.found {
                     let names_caller = door.0 == Transport::Tcp && proxied.contains(&door.1);
                     let way = || Port::inside(door.1, names_caller);
                     ways_in.entry(*door).or_insert_with(way);
                 }
             }
-            if ways_in.is_empty() {
-                continue;
-            }
+            ways_in.retain(|door, _| is_ready || (is_starting && scan.found.contains(door)));
             let ports = |transport| {
                 let doors = ways_in.keys().filter(move |door| door.0 == transport);
                 doors.map(|door| door.1).collect()
             };
             endpoint.ports = ports(Transport::Tcp);
             endpoint.udp = ports(Transport::Udp);
-            endpoints.push(endpoint);
+            if is_ready && !ways_in.is_empty() {
+                endpoints.push(endpoint);
+            } else if !endpoint.networks.is_empty() {
+                unready.push(endpoint);
+            }
             ways.insert(key, ways_in);
         }
         let (told, is_all) = Told { endpoints, leaving }.bounded();
         if !is_all {
             tracing::debug!("more tasks are ready here than others are told of");
         }
-        Ready { told, ways }
+        Ready {
+            told,
+            unready,
+            ways,
+        }
     }
 
     /// The ports of a container that others can reach.
@@ -154,6 +206,46 @@ impl Here {
     fn forget_addresses(&self, ready: &Ready) {
         let mut addresses = self.addresses();
         addresses.retain(|(key, _), _| ready.ways.contains_key(key));
+        let mut own = self.own_addresses();
+        own.retain(|key, _| ready.ways.contains_key(key));
+    }
+
+    fn own_addresses(&self) -> MutexGuard<'_, BTreeMap<Key, Vec<IpAddr>>> {
+        self.own_addresses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether `client` is the address of one of a service's containers on this node.
+    pub(super) async fn is_task_of(&self, wanted: &Wanted, client: IpAddr) -> bool {
+        let Some(ready) = self.ready() else {
+            return false;
+        };
+        let all = ready.told.endpoints.iter().chain(&ready.unready);
+        let containers = all.filter(|endpoint| !endpoint.networks.is_empty());
+        let is_wanted = |key: Key| {
+            let mut containers = containers.clone();
+            containers.any(|endpoint| endpoint.key() == key && wanted.is_met_by(endpoint))
+        };
+        let identify = || {
+            let known = self.own_addresses();
+            let mut known = known.iter();
+            known.find_map(|(key, addresses)| addresses.contains(&client).then_some(*key))
+        };
+        let keys = || containers.clone().map(Endpoint::key);
+        if identify().is_none() && keys().any(is_wanted) {
+            let unknown = keys().filter(|key| !self.own_addresses().contains_key(key));
+            let inspect = unknown.map(async |key| {
+                let addresses = self.executors.containers().addresses_of(key).await;
+                if !addresses.is_empty() {
+                    self.own_addresses().insert(key, addresses);
+                }
+            });
+            let inspect = join_all(inspect.collect::<Vec<_>>());
+            // The engine does not answer for a container while it starts it.
+            let _ = timeout(INSPECT_TIMEOUT, inspect).await;
+        }
+        identify().is_some_and(is_wanted)
     }
 
     /// Connects to a port of a task that is ready; an error is for people.
@@ -223,16 +315,18 @@ impl Here {
     }
 }
 
-/// What the engine knows of a task that is ready.
+/// A task that is ready, or a container that has not ended.
 struct Running {
     /// Without its ports.
     endpoint: Endpoint,
     ways_in: BTreeMap<Door, Port>,
     /// At which ports it expects the PROXY protocol, if it has a network of its own, in which it may listen at more.
     apart: Option<Vec<u16>>,
+    runs: bool,
+    is_ready: bool,
 }
 
-/// The tasks that are ready here, and those that are to end in a moment, of the jobs that this node acts for.
+/// The tasks of this node that have a name, and the tasks that are about to stop, of the jobs that this node acts for.
 fn look(engine: &Engine) -> (Vec<Running>, Vec<Key>) {
     let specs: BTreeMap<JobId, &JobSpec> = engine
         .hosted()
@@ -241,11 +335,15 @@ fn look(engine: &Engine) -> (Vec<Running>, Vec<Key>) {
             !spec.name.is_empty() || spec.container.is_some() || !spec.publish.is_empty()
         })
         .collect();
-    let ready = engine.held().filter(|held| held.ready);
-    let running = ready.filter_map(|held| {
+    let open = engine.held().filter(|held| held.ended.is_none());
+    let running = open.filter_map(|held| {
         let spec = specs.get(&held.task.job)?;
         let container = spec.container.as_deref();
         let runtime = container.map(|container| &container.runtime);
+        let networks = runtime.map(shared_networks).unwrap_or_default();
+        if !held.ready && networks.is_empty() {
+            return None;
+        }
         Some(Running {
             endpoint: Endpoint {
                 task: held.task,
@@ -254,7 +352,7 @@ fn look(engine: &Engine) -> (Vec<Running>, Vec<Key>) {
                 name: spec.name.clone(),
                 ports: Vec::new(),
                 udp: Vec::new(),
-                networks: runtime.map(shared_networks).unwrap_or_default(),
+                networks,
                 publish: spec.publish.clone(),
                 led: led_from_outside(spec),
             },
@@ -264,6 +362,8 @@ fn look(engine: &Engine) -> (Vec<Running>, Vec<Key>) {
             apart: runtime
                 .filter(|runtime| !runtime.host_network)
                 .map(|_| spec.proxy_protocol.clone()),
+            runs: held.runs,
+            is_ready: held.ready,
         })
     });
     (running.collect(), engine.leaving().collect())

@@ -34,19 +34,21 @@ pub(super) async fn serve(proxies: Proxies) {
 
 async fn answer(proxies: Proxies) -> Result<(), String> {
     let (gateway, prefix) = ADDRESS;
-    let (namespace, interface) = Namespace::beside(gateway, prefix).await?;
+    let (namespace, interface) = Namespace::beside(gateway, prefix, proxies.handover()).await?;
     let network = SharedNetwork {
-        name: interface.clone(),
+        name: String::new(),
         gateway,
         prefix,
     };
     proxies.directory().follow();
     let segment = Segment::open(&network, namespace, proxies.clone()).await?;
-    let (sockets, resolver) = (segment.sockets()?, segment.resolver());
+    let resolver = segment.resolver();
+    let sockets = segment.dns_sockets(resolver)?;
+    segment.activate().await?;
     let names = NamesHere { proxies, segment };
     let served = dns::serve(sockets, names);
     let told = async {
-        match tell_resolved(&interface, resolver).await {
+        match tell_resolved(&interface.to_string(), resolver).await {
             Ok(()) => tracing::info!(%resolver, "programs of this machine find services by name"),
             Err(problem) => tracing::info!(
                 %resolver, %problem,
@@ -89,7 +91,7 @@ struct NamesHere {
 }
 
 impl Names for NamesHere {
-    async fn look_up(&self, name: &str, kind: RecordType) -> Option<Known> {
+    async fn look_up(&self, name: &str, kind: RecordType, _: IpAddr) -> Option<Known> {
         // The machine's resolvers ask here themselves: they are not to be asked in turn.
         let Some(bare) = name.strip_suffix(ZONE) else {
             return Some(Known::Refused(ResponseCode::Refused));
@@ -136,8 +138,8 @@ fn meant(name: &str, services: &BTreeSet<(String, String)>) -> Option<Wanted> {
     }
     let (index, name) = of_task(name)?;
     Some(Wanted {
-        service: find(name)?,
         index: Some(index),
+        ..find(name)?.into()
     })
 }
 

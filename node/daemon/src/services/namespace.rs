@@ -1,24 +1,28 @@
 //! A network namespace of this node's own, on the bridge of a container network or beside the machine itself. What listens
-//! there takes no port of the machine, whose firewall is not in between either, and goes with the daemon.
+//! there takes no port of the machine, whose firewall is not in between either, and goes with the daemon unless that reloads.
 
 use std::fs::File;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
-use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
+use std::sync::Arc;
 
 use futures::TryStreamExt as _;
 use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
+use starling_wire::Transport;
+
+use super::handover::{Handover, Label, Listener, Registered};
 
 /// What its interface is called inside.
 const INSIDE: &str = "eth0";
 
 /// See above. Everything of it goes when it is dropped.
-#[derive(Debug)]
 pub(super) struct Namespace {
-    file: File,
+    file: Registered,
+    handover: Handover,
     addresses: Handle,
     interface: u32,
 }
@@ -50,28 +54,49 @@ fn in_words(error: rtnetlink::Error) -> String {
 }
 
 impl Namespace {
-    /// A new one on a bridge.
-    pub(super) async fn on(bridge: u32) -> Result<Self, String> {
-        let made = Self::make(|pair| pair.controller(bridge)).await;
-        made.map(|(space, _)| space)
+    /// The namespace on a bridge: that of the previous daemon, or a new one.
+    pub(super) async fn on(bridge: u32, handover: &Handover) -> Result<Self, String> {
+        let file = match handover.get(Label::Namespace(bridge)) {
+            Some(inherited) => inherited,
+            None => Self::make(|pair| pair.controller(bridge)).await?.0,
+        };
+        Self::enter(file, bridge, handover).await
     }
 
-    /// A new one at an interface of the machine, which has this address. Returns what that is called, too.
-    pub(super) async fn beside(address: Ipv4Addr, prefix: u8) -> Result<(Self, String), String> {
-        let (space, interface) = Self::make(|pair| pair).await?;
+    /// The namespace behind an interface of the machine that has this address, and the index of that interface.
+    pub(super) async fn beside(
+        address: Ipv4Addr,
+        prefix: u8,
+        handover: &Handover,
+    ) -> Result<(Self, u32), String> {
+        if let Some(index) = bridge_of(address).await?
+            && let Some(inherited) = handover.get(Label::Namespace(index))
+        {
+            return Ok((Self::enter(inherited, index, handover).await?, index));
+        }
+        let (file, interface) = Self::make(|pair| pair).await?;
         let here = connect().map_err(|error| error.to_string())?;
-        let links = here.link().get().match_name(interface.clone()).execute();
-        let links: Vec<_> = links.try_collect().await.map_err(in_words)?;
-        let index = links.first().map(|link| link.header.index);
-        let index = index.ok_or("its interface is gone")?;
+        let index = index_of(&here, interface).await?;
         let added = here.address().add(index, address.into(), prefix);
         added.execute().await.map_err(in_words)?;
-        Ok((space, interface))
+        Ok((Self::enter(file, index, handover).await?, index))
     }
 
+    async fn enter(file: Registered, outside: u32, handover: &Handover) -> Result<Self, String> {
+        let addresses = run_in(&file, connect).map_err(|error| error.to_string())?;
+        handover.register(Label::Namespace(outside), &file);
+        Ok(Self {
+            interface: index_of(&addresses, INSIDE.to_owned()).await?,
+            handover: handover.clone(),
+            file,
+            addresses,
+        })
+    }
+
+    /// Creates a namespace and a pair of interfaces that leads to it. Returns the name of the outer one as well.
     async fn make(
         attach: impl FnOnce(LinkMessageBuilder<LinkVeth>) -> LinkMessageBuilder<LinkVeth>,
-    ) -> Result<(Self, String), String> {
+    ) -> Result<(Registered, String), String> {
         let file = new_space().map_err(|error| {
             format!(
                 "this daemon may make no network namespace, for which it has to be root ({error})"
@@ -88,26 +113,16 @@ impl Namespace {
         let here = connect().map_err(|error| error.to_string())?;
         let added = here.link().add(attach(pair).build()).execute().await;
         added.map_err(|error| format!("no interface can be added to it ({error})"))?;
-        let addresses = run_in(&file, connect).map_err(|error| error.to_string())?;
-        let links = addresses.link().get().match_name(INSIDE.to_owned());
-        let links: Vec<_> = links.execute().try_collect().await.map_err(in_words)?;
-        let interface = links.first().map(|link| link.header.index);
-        let space = Self {
-            file,
-            addresses,
-            interface: interface.ok_or("its interface is gone")?,
-        };
-        Ok((space, name))
+        Ok((Arc::new(file.into()), name))
     }
 
-    /// Takes its first address, in the network's range.
-    pub(super) async fn begin(&self, address: Ipv4Addr, prefix: u8) -> Result<(), String> {
+    /// Brings the link up, with a hardware address that follows from `address`.
+    pub(super) async fn activate(&self, address: Ipv4Addr) -> Result<(), String> {
         // Others remember by which number of its card an address is reached: a later daemon is to have the same.
         let card = [&[0x02, 0x53][..], &address.octets()].concat();
         let link = LinkUnspec::new_with_index(self.interface).address(card);
         let set = self.addresses.link().set(link.up().build()).execute();
-        set.await.map_err(in_words)?;
-        self.add(address, prefix).await
+        set.await.map_err(in_words)
     }
 
     /// Takes an address.
@@ -117,13 +132,19 @@ impl Namespace {
         added.replace().execute().await.map_err(in_words)
     }
 
-    /// Opens something in it.
-    pub(super) fn open<T: Send>(
-        &self,
-        what: impl FnOnce() -> io::Result<T> + Send,
-    ) -> io::Result<T> {
-        run_in(&self.file, what)
+    /// Listens at one of its addresses.
+    pub(super) fn listen(&self, transport: Transport, at: SocketAddrV4) -> io::Result<Listener> {
+        let inode = rustix::fs::fstat(&self.file)?.st_ino;
+        let bind = || run_in(&self.file, || Listener::bind(transport, at));
+        self.handover.listener(inode, transport, at, bind)
     }
+}
+
+async fn index_of(network: &Handle, interface: String) -> Result<u32, String> {
+    let links = network.link().get().match_name(interface).execute();
+    let links: Vec<_> = links.try_collect().await.map_err(in_words)?;
+    let index = links.first().map(|link| link.header.index);
+    index.ok_or_else(|| "its interface is gone".to_owned())
 }
 
 /// Makes a namespace, which lives as long as this file is open.
@@ -138,7 +159,7 @@ fn new_space() -> io::Result<File> {
     })
 }
 
-fn run_in<T: Send>(space: &File, what: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+fn run_in<T: Send>(space: &OwnedFd, what: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     on_a_thread(|| {
         move_into_link_name_space(space.as_fd(), Some(LinkNameSpaceType::Network))?;
         what()

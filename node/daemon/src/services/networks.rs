@@ -1,7 +1,8 @@
 //! Names for containers: in each network that Starling makes, this node has a namespace with an address at which it answers
-//! questions for names, and with further ones that stand for the services of that network whose tasks run elsewhere. Only
+//! questions for names, and with further ones that stand for the services of that network, wherever they run. Only
 //! containers of the network reach them, and the address that was asked tells whose names are meant.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,6 +18,7 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::assignments::Target;
 use super::directory::Place;
 use super::dns::{self, Known, Names};
 use super::endpoint::{Service, Wanted};
@@ -27,8 +29,9 @@ use super::segment::Segment;
 
 /// What names may end in, so that no other resolver knows them.
 pub(super) const ZONE: &str = ".internal";
-/// How often it is looked which networks there are.
-const LOOK: Duration = Duration::from_secs(5);
+/// The first and the longest interval between two checks of the networks in use. The first ones are short because clients
+/// wait for a restarted daemon.
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
 
 /// The networks in which this node answers.
 #[derive(Clone)]
@@ -47,13 +50,13 @@ struct State {
 }
 
 /// A network in which this node answers.
-#[derive(Clone)]
 struct Served {
     network: SharedNetwork,
     /// The number of its bridge.
     bridge: u32,
     segment: Arc<Segment>,
-    _answering: Arc<AbortOnDropHandle<()>>,
+    /// The DNS server at each resolver address.
+    resolvers: BTreeMap<Ipv4Addr, AbortOnDropHandle<()>>,
 }
 
 impl fmt::Debug for Networks {
@@ -65,7 +68,7 @@ impl fmt::Debug for Networks {
 impl Resolvers for Networks {
     fn of(&self, networks: Vec<SharedNetwork>) -> BoxFuture<'_, Vec<IpAddr>> {
         async move {
-            let Some(own) = self.serve_all(networks).await else {
+            let Some((_, own)) = self.serve_all(networks).await else {
                 return Vec::new();
             };
             // They are there while this daemon is not.
@@ -75,21 +78,25 @@ impl Resolvers for Networks {
         .boxed()
     }
 
-    fn has_remote_replica<'a>(
-        &'a self,
-        network: &'a str,
-        name: &'a str,
-        index: u32,
-    ) -> BoxFuture<'a, bool> {
+    fn forwarding_to(
+        &self,
+        networks: Vec<SharedNetwork>,
+        servers: Vec<IpAddr>,
+    ) -> BoxFuture<'_, Option<IpAddr>> {
         async move {
-            let is_served = self.state.lock().await.served.contains_key(network);
-            let directory = self.proxies.directory();
-            let is_remote_replica =
-                |place: &Place| place.node != directory.me() && place.endpoint.task.index != index;
-            let ready = directory.ready(&alias(network, name, None));
-            is_served && ready.iter().any(is_remote_replica)
+            let (network, _) = self.serve_all(networks).await?;
+            let mut state = self.state.lock().await;
+            let served = state.served.get_mut(&network)?;
+            let address = served.segment.forwarder(&servers).await?;
+            let log = |error: &String| tracing::warn!(network, error, "cannot start a resolver");
+            let started = self.start_resolver(served, address, Some(servers));
+            started.inspect_err(log).ok().map(|()| address.into())
         }
         .boxed()
+    }
+
+    fn serves<'a>(&'a self, network: &'a str) -> BoxFuture<'a, bool> {
+        async move { self.state.lock().await.served.contains_key(network) }.boxed()
     }
 }
 
@@ -103,24 +110,33 @@ impl Networks {
 
     /// Answers in the networks of containers that an earlier daemon has left, and ends that where there are none any more.
     pub(super) async fn keep(self, executors: Executors) {
+        let (mut interval, longest) = POLL_INTERVAL;
         loop {
-            let networks = executors.containers().networks().await;
-            let names: BTreeSet<&String> = networks.iter().map(|network| &network.name).collect();
             let mut state = self.state.lock().await;
-            state.served.retain(|name, _| names.contains(name));
-            state.beside.retain(|name, _| names.contains(name));
+            // Not the engine's list: addresses must stay while the engine does not answer.
+            let lists = executors.containers().network_lists();
+            let in_use: BTreeSet<&String> = lists.iter().flatten().collect();
+            state.beside.retain(|name, _| in_use.contains(name));
+            let unused = state
+                .served
+                .extract_if(.., |name, _| !in_use.contains(name));
+            for (_, unused) in unused.collect::<Vec<_>>() {
+                unused.segment.forget().await;
+            }
             drop(state);
-            for list in executors.containers().network_lists() {
+            let networks = executors.containers().networks().await;
+            for list in lists {
                 let named = |name| networks.iter().find(|network| network.name == name);
                 let of_container = list.into_iter().filter_map(named).cloned();
                 self.serve_all(of_container.collect()).await;
             }
-            sleep(LOOK).await;
+            sleep(interval).await;
+            interval = longest.min(interval * 3 / 2);
         }
     }
 
-    /// Answers in all networks of a container. Returns whom it is to ask.
-    async fn serve_all(&self, networks: Vec<SharedNetwork>) -> Option<Ipv4Addr> {
+    /// Answers in all networks of a container. Returns the network and the address of the container's resolver.
+    async fn serve_all(&self, networks: Vec<SharedNetwork>) -> Option<(String, Ipv4Addr)> {
         let mut asked: Option<(String, Ipv4Addr)> = None;
         for network in networks {
             let Some(resolver) = self.serve(&network).await else {
@@ -135,7 +151,7 @@ impl Networks {
                 }
             }
         }
-        asked.map(|(_, resolver)| resolver)
+        asked
     }
 
     /// Answers in a network, if this node can. Returns where.
@@ -177,32 +193,73 @@ impl Networks {
         let bridge = bridge?.ok_or(
             "it is not on this machine itself, as with an engine that runs without root or in a virtual machine",
         )?;
-        let namespace = Namespace::on(bridge).await?;
+        let namespace = Namespace::on(bridge, self.proxies.handover()).await?;
         let segment = Segment::open(network, namespace, self.proxies.clone()).await?;
-        let names = NamesOf {
-            networks: self.clone(),
-            network: network.name.clone(),
-            subnet: segment.subnet(),
-        };
-        let serve = dns::serve(segment.sockets()?, names);
-        let answering = AbortOnDropHandle::new(tokio::spawn(serve));
-        let resolver = segment.resolver();
-        tracing::debug!(network = network.name, %resolver, "this node answers for names");
-        Ok(Served {
+        let (resolver, targets) = (segment.resolver(), segment.targets().await);
+        let mut served = Served {
             network: network.clone(),
             bridge,
             segment: Arc::new(segment),
-            _answering: Arc::new(answering),
-        })
+            resolvers: BTreeMap::new(),
+        };
+        self.start_resolver(&mut served, resolver, None)?;
+        if targets.is_empty() {
+            let segment = Arc::clone(&served.segment);
+            tokio::spawn(self.clone().assign_known(segment, network.name.clone()));
+        }
+        for (address, target) in targets {
+            if let Target::Resolver(servers) = target {
+                self.start_resolver(&mut served, address, Some(servers))?;
+            }
+        }
+        served.segment.activate().await?;
+        tracing::debug!(network = network.name, %resolver, "this node answers for names");
+        Ok(served)
+    }
+
+    /// Assigns addresses to the services that are ready in a network. Version 0.2 did not save its addresses, but chose the
+    /// same ones, so its clients keep working after an upgrade.
+    async fn assign_known(self, segment: Arc<Segment>, network: String) {
+        let directory = self.proxies.directory();
+        directory.settle().await;
+        let places = directory.places(|endpoint| endpoint.networks.contains_key(&network));
+        let names = places
+            .iter()
+            .flat_map(|place| &place.endpoint.networks[&network]);
+        let names: BTreeSet<String> = names.map(|name| name.to_ascii_lowercase()).collect();
+        for name in names {
+            segment.address(&plain(&network, &name)).await;
+        }
+    }
+
+    /// Answers DNS queries at an address. Unknown names go to `upstream`, by default to the machine's resolvers.
+    fn start_resolver(
+        &self,
+        served: &mut Served,
+        address: Ipv4Addr,
+        upstream: Option<Vec<IpAddr>>,
+    ) -> Result<(), String> {
+        if let Entry::Vacant(entry) = served.resolvers.entry(address) {
+            let names = NamesOf {
+                networks: self.clone(),
+                network: served.network.name.clone(),
+                subnet: served.segment.subnet(),
+                upstream,
+            };
+            let serve = dns::serve(served.segment.dns_sockets(address)?, names);
+            entry.insert(AbortOnDropHandle::new(tokio::spawn(serve)));
+        }
+        Ok(())
     }
 
     /// The networks whose names are meant by a question in one: that, and those that its containers are in besides.
-    async fn meant(&self, network: &str) -> Vec<Served> {
+    async fn meant(&self, network: &str) -> Vec<(String, Arc<Segment>)> {
         let state = self.state.lock().await;
         let beside = state.beside.get(network).into_iter().flatten();
         let names = std::iter::once(network).chain(beside.map(String::as_str));
         names
-            .filter_map(|name| state.served.get(name).cloned())
+            .filter_map(|name| state.served.get(name))
+            .map(|served| (served.network.name.clone(), Arc::clone(&served.segment)))
             .collect()
     }
 }
@@ -212,27 +269,38 @@ struct NamesOf {
     networks: Networks,
     network: String,
     subnet: Subnet,
+    upstream: Option<Vec<IpAddr>>,
 }
 
 impl Names for NamesOf {
-    async fn look_up(&self, name: &str, kind: RecordType) -> Option<Known> {
+    async fn look_up(&self, name: &str, kind: RecordType, client: IpAddr) -> Option<Known> {
         let directory = self.networks.proxies.directory();
         directory.settle().await;
-        for served in self.networks.meant(&self.network).await {
-            let network = &served.network.name;
-            // As the engine answers for the containers whose aliases it has.
-            let local = (kind == RecordType::A)
-                .then(|| directory.least_busy_here(&alias(network, name, None)))
-                .flatten()
-                .map(|index| alias(network, name, Some(index)));
-            for wanted in local.into_iter().chain(meanings(name, network)) {
-                let Some(address) = served.segment.address(&wanted).await else {
+        for (network, segment) in self.networks.meant(&self.network).await {
+            // A server may bind to its own name, which needs an address of its container.
+            if let (RecordType::A, IpAddr::V4(own)) = (kind, client)
+                && directory
+                    .here()
+                    .is_task_of(&plain(&network, name), client)
+                    .await
+            {
+                return Some(Known::Address(own));
+            }
+            for wanted in meanings(name, &network) {
+                let Some(address) = segment.address(&wanted).await else {
                     continue;
                 };
                 return Some(known(kind, address, name, || directory.ready(&wanted)));
             }
         }
         None
+    }
+
+    async fn upstream(&self) -> Vec<IpAddr> {
+        match &self.upstream {
+            Some(servers) => servers.clone(),
+            None => resolv_conf::of_machine().await,
+        }
     }
 
     fn admits(&self, from: IpAddr) -> bool {
@@ -242,12 +310,21 @@ impl Names for NamesOf {
 
 /// The containers that have a name in a network, or one of them.
 fn alias(network: &str, name: &str, index: Option<u32>) -> Wanted {
+    let service = Service::Alias {
+        network: network.to_owned(),
+        name: name.to_owned(),
+    };
     Wanted {
-        service: Service::Alias {
-            network: network.to_owned(),
-            name: name.to_owned(),
-        },
         index,
+        ..service.into()
+    }
+}
+
+/// The meaning of a name without [`ZONE`].
+fn plain(network: &str, name: &str) -> Wanted {
+    Wanted {
+        local_first: true,
+        ..alias(network, name, None)
     }
 }
 
@@ -255,7 +332,7 @@ fn alias(network: &str, name: &str, index: Option<u32>) -> Wanted {
 fn meanings(name: &str, network: &str) -> Vec<Wanted> {
     let wanted = |name: &str, index| alias(network, name, index);
     let (_, name) = strip_port(name);
-    let mut meanings = vec![wanted(name, None)];
+    let mut meanings = vec![plain(network, name)];
     if let Some(bare) = name.strip_suffix(ZONE) {
         meanings.push(wanted(bare, None));
         meanings.extend(of_task(bare).map(|(index, service)| wanted(service, Some(index))));

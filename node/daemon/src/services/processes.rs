@@ -8,16 +8,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use starling_engine::Engine;
-use starling_wire::JobSpec;
-use tokio::net::TcpListener;
+use starling_wire::{JobSpec, Transport};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::addresses::number_of;
-use super::directory::Directory;
 use super::endpoint::{Service, Wanted};
-use super::proxies::Subnet;
-use super::proxy::{Proxy, Room};
+use super::handover::Listener;
+use super::proxies::{Proxies, Subnet};
 
 /// What begins the variables that tell processes of services.
 const VARIABLE: &str = "STARLING_SERVICE_";
@@ -82,17 +80,15 @@ pub(crate) fn variables(job: &JobSpec) -> impl Iterator<Item = (String, String)>
 /// The addresses that stand for services here; its clones are the same.
 #[derive(Clone)]
 pub(crate) struct ForProcesses {
-    directory: Directory,
-    room: Room,
+    proxies: Proxies,
     /// None where nobody can listen, which is said once.
     open: Arc<Mutex<BTreeMap<Named, Option<AbortOnDropHandle<()>>>>>,
 }
 
 impl ForProcesses {
-    pub(super) fn new(directory: Directory, room: Room) -> Self {
+    pub(super) fn new(proxies: Proxies) -> Self {
         Self {
-            directory,
-            room,
+            proxies,
             open: Arc::default(),
         }
     }
@@ -100,28 +96,28 @@ impl ForProcesses {
     /// Lets a job's processes, which are about to start, reach the services that it names.
     pub(crate) fn give(&self, job: &JobSpec) {
         for named in Named::all(job) {
-            self.directory.follow();
+            self.proxies.directory().follow();
             let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
             open.entry(named).or_insert_with_key(|named| {
-                let listener = listen(named.address());
                 let told = |error: &io::Error| {
                     let (name, address) = (&named.name, named.address());
                     tracing::warn!(%error, %address, "processes here cannot reach service {name}");
                 };
-                let proxy = Proxy {
-                    directory: self.directory.clone(),
-                    room: self.room.clone(),
-                    wanted: Wanted::from(Service::Job {
-                        project: named.project.clone(),
-                        name: named.name.clone(),
-                    }),
-                    subnet: MACHINE,
-                    port: named.port,
-                };
-                let listener = listener.inspect_err(told).ok()?;
-                Some(AbortOnDropHandle::new(tokio::spawn(proxy.serve(listener))))
+                self.listen(named).inspect_err(told).ok()
             });
         }
+    }
+
+    fn listen(&self, named: &Named) -> io::Result<AbortOnDropHandle<()>> {
+        let (transport, at) = (Transport::Tcp, named.address());
+        let bind = || Listener::bind(transport, at);
+        let listener = self.proxies.handover().listener(0, transport, at, bind)?;
+        let service = Service::Job {
+            project: named.project.clone(),
+            name: named.name.clone(),
+        };
+        let proxy = self.proxies.to(Wanted::from(service), named.port, MACHINE);
+        Ok(AbortOnDropHandle::new(tokio::spawn(proxy.serve(listener)?)))
     }
 
     /// Does so for those that an earlier daemon has started, and ends it for services that no job here names any more.
@@ -133,7 +129,7 @@ impl ForProcesses {
         };
         let mut idle = BTreeSet::new();
         loop {
-            if let Ok(jobs) = self.directory.engine().read(named).await {
+            if let Ok(jobs) = self.proxies.directory().engine().read(named).await {
                 jobs.iter().for_each(|job| self.give(job));
                 let named: BTreeSet<Named> = jobs.iter().flat_map(Named::all).collect();
                 let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
@@ -145,12 +141,6 @@ impl ForProcesses {
             sleep(LOOK).await;
         }
     }
-}
-
-fn listen(at: SocketAddrV4) -> io::Result<TcpListener> {
-    let listener = std::net::TcpListener::bind(at)?;
-    listener.set_nonblocking(true)?;
-    TcpListener::from_std(listener)
 }
 
 #[cfg(test)]

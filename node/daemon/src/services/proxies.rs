@@ -1,30 +1,15 @@
-//! Addresses that stand for services: what is connected to one is passed on to a task that is ready, wherever that runs.
+//! The state that all service proxies of a node share.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use starling_exec::SharedNetwork;
-use starling_wire::Transport;
-use tokio::net::{TcpListener, UdpSocket};
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
-use tokio_util::task::AbortOnDropHandle;
 
-use super::datagrams;
 use super::directory::Directory;
 use super::endpoint::Wanted;
-use super::namespace::Namespace;
-use super::proxy::{Proxy, Room};
-
-/// The most ports of one service.
-const MAX_PORTS: usize = 64;
-/// How often it is looked whether services have other ports.
-const LOOK: Duration = Duration::from_millis(100);
-/// How long an address stands for a service of which no task is ready.
-const FORGET: Duration = Duration::from_mins(2);
+use super::handover::Handover;
+use super::proxy::Proxy;
 
 /// From which addresses connections come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,158 +35,47 @@ impl Subnet {
     }
 }
 
-/// The addresses that stand for services in networks; its clones are the same.
+/// Creates proxies.
 #[derive(Clone)]
 pub(super) struct Proxies {
     directory: Directory,
-    given: Arc<Mutex<BTreeMap<Ipv4Addr, Given>>>,
-    room: Room,
-    /// There is an address after there was none.
-    begins: Arc<Notify>,
-}
-
-/// An address that stands for a service.
-struct Given {
-    wanted: Wanted,
-    subnet: Subnet,
-    /// Where it is.
-    namespace: Arc<Namespace>,
-    /// When a task of it was ready last.
-    seen: Instant,
-    /// Who listens at each of its ports.
-    ports: BTreeMap<(Transport, u16), AbortOnDropHandle<()>>,
-    /// Ports at which nobody can listen: that is said once.
-    refused: BTreeSet<(Transport, u16)>,
+    handover: Handover,
+    /// The directory in which the service addresses of each network are saved.
+    saved: Arc<Path>,
 }
 
 impl Proxies {
-    pub(super) fn new(directory: Directory, room: Room) -> Self {
+    pub(super) fn new(directory: Directory, handover: Handover, data_dir: &Path) -> Self {
         Self {
             directory,
-            given: Arc::default(),
-            room,
-            begins: Arc::default(),
+            handover,
+            saved: data_dir.join("addresses").into(),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Ipv4Addr, Given>> {
-        self.given.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) const fn directory(&self) -> &Directory {
         &self.directory
     }
 
-    /// The addresses that stand for something.
-    pub(super) fn taken(&self) -> BTreeSet<Ipv4Addr> {
-        self.lock().keys().copied().collect()
+    pub(super) const fn handover(&self) -> &Handover {
+        &self.handover
     }
 
-    /// The address in a subnet that stands for a service.
-    pub(super) fn address_of(&self, wanted: &Wanted, subnet: Subnet) -> Option<Ipv4Addr> {
-        let given = self.lock();
-        let mut given = given.iter();
-        let found = given.find(|(_, given)| given.subnet == subnet && given.wanted == *wanted);
-        found.map(|(address, _)| *address)
+    /// The file for a network's service addresses. It is named after the range, which a later network reuses.
+    pub(super) fn file_of(&self, network: &SharedNetwork) -> PathBuf {
+        self.saved.join(format!("{}.json", network.gateway))
     }
 
-    /// Has an address of a namespace stand for a service, for those in the subnet.
-    pub(super) fn give(
-        &self,
-        address: Ipv4Addr,
-        wanted: Wanted,
-        subnet: Subnet,
-        namespace: Arc<Namespace>,
-    ) {
-        let given = Given {
+    /// A proxy to a port of a service, for clients in a subnet.
+    pub(super) fn to(&self, wanted: Wanted, port: u16, subnet: Subnet) -> Proxy {
+        Proxy {
+            directory: self.directory.clone(),
+            handover: self.handover.clone(),
             wanted,
             subnet,
-            namespace,
-            seen: Instant::now(),
-            ports: BTreeMap::new(),
-            refused: BTreeSet::new(),
-        };
-        self.lock().insert(address, given);
-        self.look();
-        self.begins.notify_one();
-    }
-
-    /// Takes all addresses back that are in a namespace.
-    pub(super) fn take_back(&self, namespace: &Arc<Namespace>) {
-        let stays = |given: &Given| !Arc::ptr_eq(&given.namespace, namespace);
-        self.lock().retain(|_, given| stays(given));
-    }
-
-    /// Keeps the ports of all services as they are, until it is dropped.
-    pub(super) async fn keep(self) {
-        loop {
-            if self.lock().is_empty() {
-                self.begins.notified().await;
-            }
-            sleep(LOOK).await;
-            self.look();
+            port,
         }
     }
-
-    /// Listens at the ports that services have now. Those that they had stay, for a task may be about to be ready again.
-    fn look(&self) {
-        let mut all = self.lock();
-        all.retain(|_, given| given.seen.elapsed() < FORGET);
-        for (address, given) in all.iter_mut() {
-            let ready = self.directory.ready(&given.wanted);
-            if !ready.is_empty() {
-                given.seen = Instant::now();
-            }
-            let ports = ready.iter().flat_map(|place| {
-                let of = |transport| {
-                    let ports = place.endpoint.ports(transport).iter();
-                    ports.map(move |port| (transport, *port))
-                };
-                of(Transport::Tcp).chain(of(Transport::Udp))
-            });
-            for (transport, port) in ports.collect::<BTreeSet<_>>() {
-                let door = (transport, port);
-                if given.ports.len() >= MAX_PORTS || given.ports.contains_key(&door) {
-                    continue;
-                }
-                let proxy = Proxy {
-                    directory: self.directory.clone(),
-                    room: self.room.clone(),
-                    wanted: given.wanted.clone(),
-                    subnet: given.subnet,
-                    port,
-                };
-                let at = (*address, port);
-                let serving = match transport {
-                    Transport::Tcp => listen(&given.namespace, at)
-                        .map(|listener| tokio::spawn(proxy.serve(listener))),
-                    Transport::Udp => bind(&given.namespace, at)
-                        .map(|socket| tokio::spawn(datagrams::serve(proxy, socket))),
-                };
-                match serving {
-                    Ok(serving) => {
-                        given.ports.insert(door, AbortOnDropHandle::new(serving));
-                    }
-                    Err(error) if given.refused.insert(door) => tracing::warn!(
-                        %error, %address, port, wanted = %given.wanted, "a service cannot be reached by name here"
-                    ),
-                    Err(_) => {}
-                }
-            }
-        }
-    }
-}
-
-fn listen(namespace: &Namespace, at: (Ipv4Addr, u16)) -> io::Result<TcpListener> {
-    let listener = namespace.open(|| std::net::TcpListener::bind(at))?;
-    listener.set_nonblocking(true)?;
-    TcpListener::from_std(listener)
-}
-
-fn bind(namespace: &Namespace, at: (Ipv4Addr, u16)) -> io::Result<UdpSocket> {
-    let socket = namespace.open(|| std::net::UdpSocket::bind(at))?;
-    socket.set_nonblocking(true)?;
-    UdpSocket::from_std(socket)
 }
 
 #[cfg(test)]

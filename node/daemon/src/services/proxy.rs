@@ -7,45 +7,26 @@ use std::time::Duration;
 
 use rustix::net::sockopt;
 use tokio::io::copy_bidirectional_with_sizes;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
 use super::caller::Caller;
 use super::connection::{Connection, Stream, Way};
 use super::directory::{Directory, PIECE};
 use super::endpoint::Wanted;
+use super::handover::{Handover, Listener};
 use super::proxies::Subnet;
-use super::splice;
+use super::splice::{self, Relayed};
 
-/// The most connections that are passed on at a time.
-const MAX_CONNECTIONS: usize = 4_096;
 /// How long a connection waits for a task that is ready, and the pause between two tries.
 const PATIENCE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_millis(50));
 /// How long a connection is idle before it is looked whether the other side is still there.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
 
-/// Room for connections; its clones are the same.
-#[derive(Clone)]
-pub(super) struct Room(Arc<Semaphore>);
-
-impl Room {
-    /// That for one, if there is any.
-    pub(super) fn take(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.0).try_acquire_owned().ok()
-    }
-}
-
-impl Default for Room {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(MAX_CONNECTIONS)))
-    }
-}
-
 /// What somebody listens for.
 pub(super) struct Proxy {
     pub(super) directory: Directory,
-    pub(super) room: Room,
+    pub(super) handover: Handover,
     pub(super) wanted: Wanted,
     /// Where those are who may connect.
     pub(super) subnet: Subnet,
@@ -54,56 +35,73 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    /// Passes on what comes until it is dropped; connections that are open stay.
-    pub(super) async fn serve(self, listener: TcpListener) {
-        loop {
-            let Ok((caller, from)) = listener.accept().await else {
-                // There are too many open files, or the caller is gone.
-                sleep(PATIENCE.1).await;
-                continue;
-            };
-            if !self.subnet.holds(from.ip()) {
-                continue;
+    /// Accepts connections until the future is dropped or the daemon reloads. Open connections are not affected by a drop.
+    pub(super) fn serve(self, listener: Listener) -> io::Result<impl Future<Output = ()>> {
+        let (proxy, socket) = (Arc::new(self), listener.tcp()?);
+        Ok(async move {
+            let _registered = listener;
+            let reloading = proxy.handover.reloading();
+            while let Some(accepted) = reloading.run_until_cancelled(socket.accept()).await {
+                let Ok((caller, from)) = accepted else {
+                    // There are too many open files, or the caller is gone.
+                    sleep(PATIENCE.1).await;
+                    continue;
+                };
+                if !proxy.subnet.holds(from.ip()) {
+                    continue;
+                }
+                let Some(permit) = proxy.directory.outbound().acquire() else {
+                    continue;
+                };
+                let connection = Arc::clone(&proxy);
+                proxy.handover.spawn(async move {
+                    let _permit = permit;
+                    connection.forward(caller, from).await;
+                });
             }
-            let Some(room) = self.room.take() else {
-                continue;
-            };
-            let (directory, wanted) = (self.directory.clone(), self.wanted.clone());
-            let port = self.port;
-            tokio::spawn(async move {
-                let _room = room;
-                pass_on(caller, from, &directory, &wanted, port).await;
-            });
+        })
+    }
+
+    /// Forwards a connection to a task until both sides have closed it.
+    async fn forward(&self, mut caller: TcpStream, from: SocketAddr) {
+        let _ = caller.set_nodelay(true);
+        // A container that is killed does not close its connections.
+        let _ = sockopt::set_socket_keepalive(&caller, true);
+        let _ = sockopt::set_tcp_keepidle(&caller, KEEP_ALIVE);
+        let ends = caller.local_addr().map(|to| Caller { from, to });
+        let (wanted, port) = (&self.wanted, self.port);
+        match connect::<Stream>(&self.directory, wanted, port, ends.ok()).await {
+            Ok(Connection { way, _counted }) => match way {
+                Stream::Left(task) => relay(&self.handover, caller, task).await,
+                Stream::Right(mut task) => {
+                    // The link to the other node does not survive a reload. After an error, both sides see the stream close.
+                    let copy = copy_bidirectional_with_sizes(&mut caller, &mut task, PIECE, PIECE);
+                    let _ = self.handover.reloading().run_until_cancelled(copy).await;
+                }
+            },
+            Err(error) => tracing::debug!(%wanted, port, %error, "cannot connect to a service"),
         }
     }
 }
 
-/// Passes a connection on to a task that is ready, until both have ended it.
-async fn pass_on(
-    mut caller: TcpStream,
-    from: SocketAddr,
-    directory: &Directory,
-    wanted: &Wanted,
-    port: u16,
-) {
-    let _ = caller.set_nodelay(true);
-    // A container that is killed may leave without a word.
-    let _ = sockopt::set_socket_keepalive(&caller, true);
-    let _ = sockopt::set_tcp_keepidle(&caller, KEEP_ALIVE);
-    let ends = caller.local_addr().map(|to| Caller { from, to });
-    let connected = connect::<Stream>(directory, wanted, port, ends.ok()).await;
-    match connected {
-        Ok(mut task) => {
-            // Whoever has broken off knows it; the other hears of it by the end of its stream.
-            let _ = match &mut task.way {
-                Stream::Left(task) => splice::both_ways(&mut caller, task).await,
-                Stream::Right(task) => {
-                    let passed = copy_bidirectional_with_sizes(&mut caller, task, PIECE, PIECE);
-                    passed.await.map(drop)
-                }
-            };
-        }
-        Err(error) => tracing::debug!(%wanted, port, %error, "a connection leads nowhere"),
+/// Relays between a client and a task of this node. At a reload, the next daemon continues.
+async fn relay(handover: &Handover, mut one: TcpStream, mut other: TcpStream) {
+    let relayed = splice::both_ways(&mut one, &mut other, handover.reloading()).await;
+    if matches!(relayed, Ok(Relayed::Paused))
+        && let Err(error) = handover.keep_relayed(one, other)
+    {
+        tracing::debug!(%error, "cannot keep a connection across the reload");
+    }
+}
+
+/// Continues the connections that the previous daemon paused.
+pub(super) fn resume(handover: &Handover, directory: &Directory) {
+    for (one, other) in handover.take_relayed() {
+        let (permit, for_next) = (directory.outbound().acquire(), handover.clone());
+        handover.spawn(async move {
+            let _permit = permit;
+            relay(&for_next, one, other).await;
+        });
     }
 }
 

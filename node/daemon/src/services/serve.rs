@@ -1,7 +1,5 @@
 //! What other members ask of this one about services: which of its tasks are ready, and connections to them.
 
-use std::sync::Arc;
-
 use starling_api::{ApiError, codes};
 use starling_net::{CallBytes, CallReply};
 use starling_wire::{Epoch, TaskId, codec};
@@ -16,9 +14,6 @@ use super::datagrams::Datagrams;
 use super::directory::{Directory, PIECE};
 use super::endpoint::Told;
 use crate::http::ItemStream;
-
-/// The most connections of other members to tasks here.
-pub(super) const MAX_CONNECTIONS: usize = 2_048;
 
 impl Directory {
     /// The tasks that are ready here, at once and whenever they are others.
@@ -56,21 +51,20 @@ impl Directory {
         open: impl Future<Output = Result<T, String>>,
         mut reply: CallReply,
     ) -> Option<(OwnedSemaphorePermit, T, Compat<CallBytes>)> {
-        let room = Arc::clone(self.room()).try_acquire_owned();
+        let room = self.inbound().acquire();
         let opened = match &room {
-            Ok(_) => {
+            Some(_) => {
                 let opened = open.await;
                 opened.map_err(|problem| ApiError::new(codes::UNAVAILABLE, problem))
             }
-            Err(_) => {
-                let text =
-                    format!("{MAX_CONNECTIONS} connections lead to tasks of this node already");
+            None => {
+                let text = "too many connections from other nodes are open on this node";
                 Err(ApiError::new(codes::BUSY, text))
             }
         };
         let answer = codec::encode(&opened.as_ref().map(drop));
         reply.send(answer).await.ok()?;
-        let (Ok(room), Ok(task)) = (room, opened) else {
+        let (Some(room), Ok(task)) = (room, opened) else {
             let _ = reply.finish().await;
             return None;
         };

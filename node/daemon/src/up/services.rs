@@ -88,8 +88,13 @@ pub(super) async fn run(
     });
     let (journal, stored) = Journal::new(store);
     let (join, joining) = watch::channel(JoinState::default());
-    let (directory, for_processes, watched) =
-        services::begin(net.clone(), handle.clone(), &executor, args.host_names);
+    let (directory, for_processes, handover, watched) = services::begin(
+        net.clone(),
+        handle.clone(),
+        &executor,
+        data.path(),
+        args.host_names,
+    );
     let local = NodeService {
         handle: handle.clone(),
         logs: executor.logs().clone(),
@@ -170,12 +175,20 @@ pub(super) async fn run(
         // The driver did not get to its own end; a runner that was just started must not stay.
         executor.shutdown(Duration::from_secs(1)).await;
     }
+    let sockets = match handle.restarts() {
+        true => Some(handover.pack().await),
+        false => None,
+    };
     services.stop().await;
     let _ = tokio::time::timeout(Duration::from_secs(1), history.flush()).await;
     let code = outcome?;
-    Ok(match handle.restarts() {
-        true => Ended::Restarts,
-        false => Ended::With(code),
+    Ok(match sockets {
+        Some(Ok(sockets)) => Ended::Restarts(Some(sockets)),
+        Some(Err(error)) => {
+            tracing::warn!(%error, "cannot keep connections to services open across the reload");
+            Ended::Restarts(None)
+        }
+        None => Ended::With(code),
     })
 }
 

@@ -133,15 +133,21 @@ impl Containers {
 
     /// An address at which a container's own ports are reached from its node, if it has one.
     pub(crate) async fn address_of(&self, key: Key) -> Option<IpAddr> {
-        let engine = self.shared.engine.borrow().clone()?;
+        self.addresses_of(key).await.first().copied()
+    }
+
+    /// The IPv4 addresses of a container in its networks; empty if it does not run.
+    pub async fn addresses_of(&self, key: Key) -> Vec<IpAddr> {
+        let Some(engine) = self.shared.engine.borrow().clone() else {
+            return Vec::new();
+        };
         let name = labels::name(key, &self.shared.node);
-        let found = engine.docker.inspect_container(&name, None).await.ok()?;
-        let networks = found.network_settings?.networks?;
-        let mut addresses = networks.values().filter_map(|network| {
-            let address = network.ip_address.as_ref()?;
-            address.parse().ok()
-        });
-        addresses.next()
+        let found = engine.docker.inspect_container(&name, None).await.ok();
+        let networks = found.and_then(|found| found.network_settings?.networks);
+        let networks = networks.unwrap_or_default().into_values();
+        networks
+            .filter_map(|network| network.ip_address?.parse().ok())
+            .collect()
     }
 
     /// The TCP ports of a container that others can reach: those at which it listens, or what its image says where that

@@ -1,4 +1,4 @@
-//! By whom containers are told where others are: the engine knows those of its own node, and asks for the rest.
+//! Name resolution for containers: the node's resolver where there is one, otherwise the engine's aliases.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bollard::models::NetworkInspect;
 use futures::future::BoxFuture;
-use starling_wire::Container;
+use starling_wire::{Container, Runtime};
 
 use super::engine::{Engine, Trouble};
 use super::{Containers, Shared, networks};
@@ -44,7 +44,22 @@ pub trait Resolvers: Send + Sync + Debug {
     /// Whom a container in these networks is to ask, in order; none leaves that to the engine.
     fn of(&self, networks: Vec<SharedNetwork>) -> BoxFuture<'_, Vec<IpAddr>>;
 
+    /// A resolver for a container in these networks that has DNS servers of its own. It forwards other names to `servers`.
+    fn forwarding_to(
+        &self,
+        _networks: Vec<SharedNetwork>,
+        _servers: Vec<IpAddr>,
+    ) -> BoxFuture<'_, Option<IpAddr>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// Whether these resolvers answer for all containers of a network, including those on this node.
+    fn serves<'a>(&'a self, _network: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(std::future::ready(false))
+    }
+
     /// Whether these resolvers lead `name` to another node, where a replica other than the one with `index` is ready.
+    #[deprecated(note = "never called; implement `serves`")]
     fn has_remote_replica<'a>(
         &'a self,
         _network: &'a str,
@@ -77,52 +92,52 @@ impl Containers {
     }
 }
 
-/// Sees to it that a container's networks are there. Returns whom it is to ask for names, unless its job says.
+/// Creates a container's networks. Returns the container as the engine is to create it, with the node's resolver.
 pub(super) async fn ensure(
     shared: &Shared,
     engine: &Engine,
     container: &Container,
-) -> Result<Vec<IpAddr>, Trouble> {
+) -> Result<Container, Trouble> {
     let mut found = Vec::new();
     for network in networks::own(&container.runtime) {
         found.extend(networks::ensure(shared, engine, &network).await?);
     }
-    match shared.resolvers.get() {
-        Some(resolvers) if container.runtime.options.dns.is_empty() && !found.is_empty() => {
-            Ok(resolvers.of(found).await)
-        }
-        _ => Ok(Vec::new()),
+    let mut container = container.clone();
+    if let Some(resolvers) = shared.resolvers.get().filter(|_| !found.is_empty()) {
+        use_resolvers(&**resolvers, &mut container.runtime, found).await;
     }
+    Ok(container)
 }
 
-/// A container as the engine is to know it: without the aliases that lead to its ready replicas on other nodes.
+/// Points a container at the node's resolver, and removes the aliases that the resolver answers for.
 ///
-/// An engine answers for an alias from the moment that it begins to start a container, and asks no resolver then. Clients
-/// on this node would turn from ready replicas to one that has no network yet, or does not listen.
-pub(super) async fn without_served_aliases(
-    resolvers: Option<&dyn Resolvers>,
-    container: &Container,
-    index: u32,
-) -> Container {
-    let mut container = container.clone();
-    let Some(resolvers) = resolvers else {
-        return container;
+/// The engine would resolve an alias to the container's own address, ready or not, and that address changes with each
+/// update. The resolver gives a stable one.
+async fn use_resolvers(
+    resolvers: &dyn Resolvers,
+    runtime: &mut Runtime,
+    found: Vec<SharedNetwork>,
+) {
+    let options = &mut runtime.options;
+    let first = if options.dns.is_empty() {
+        resolvers.of(found).await
+    } else {
+        // Only the container reaches its own loopback. The engine turns to that server when the node's resolver has no answer.
+        let servers = options.dns.iter().map_while(|server| server.parse().ok());
+        let servers = servers.take_while(|server: &IpAddr| !server.is_loopback());
+        Vec::from_iter(resolvers.forwarding_to(found, servers.collect()).await)
     };
-    let options = &container.runtime.options;
-    for (network, aliases) in &mut container.runtime.networks {
+    options
+        .dns
+        .splice(..0, first.iter().map(ToString::to_string));
+    for (network, aliases) in &mut runtime.networks {
         // Clients in these may have no resolver but the engine.
-        if options.external_networks.contains(network)
-            || options.internal_networks.contains(network)
-        {
-            continue;
-        }
-        for alias in std::mem::take(aliases) {
-            if !resolvers.has_remote_replica(network, &alias, index).await {
-                aliases.push(alias);
-            }
+        let needs_aliases = options.external_networks.contains(network)
+            || options.internal_networks.contains(network);
+        if !needs_aliases && resolvers.serves(network).await {
+            aliases.clear();
         }
     }
-    container
 }
 
 #[cfg(test)]
@@ -131,41 +146,55 @@ mod tests {
 
     use super::*;
 
-    /// Replica 0 of `web` is ready on another node, in any network.
+    /// Serves every network but `rootless`. The address of a forwarder ends in the number of its servers.
     #[derive(Debug)]
-    struct RemoteWeb;
+    struct Node;
 
-    impl Resolvers for RemoteWeb {
+    impl Resolvers for Node {
         fn of(&self, _: Vec<SharedNetwork>) -> BoxFuture<'_, Vec<IpAddr>> {
-            Box::pin(std::future::ready(Vec::new()))
+            Box::pin(std::future::ready(vec![[10, 0, 0, 254].into()]))
         }
 
-        fn has_remote_replica<'a>(
-            &'a self,
-            _: &'a str,
-            name: &'a str,
-            index: u32,
-        ) -> BoxFuture<'a, bool> {
-            Box::pin(std::future::ready(name == "web" && index != 0))
+        fn forwarding_to(
+            &self,
+            _: Vec<SharedNetwork>,
+            servers: Vec<IpAddr>,
+        ) -> BoxFuture<'_, Option<IpAddr>> {
+            let address = [10, 0, 0, u8::try_from(servers.len()).unwrap()];
+            Box::pin(std::future::ready(Some(address.into())))
+        }
+
+        fn serves<'a>(&'a self, network: &'a str) -> BoxFuture<'a, bool> {
+            Box::pin(std::future::ready(network != "rootless"))
         }
     }
 
     #[tokio::test]
-    async fn the_engine_gets_no_alias_that_leads_to_a_ready_replica_on_another_node() {
-        let mut container = Container::default();
-        let runtime = &mut container.runtime;
-        for network in ["shop", "closed", "proxy"] {
-            let aliases = vec!["web".to_owned(), "www".to_owned()];
-            runtime.networks.insert(network.into(), aliases);
+    async fn the_engine_gets_aliases_only_where_clients_may_lack_the_resolver() {
+        let mut runtime = Runtime::default();
+        for network in ["shop", "closed", "proxy", "rootless"] {
+            runtime.networks.insert(network.into(), vec!["web".into()]);
         }
         runtime.options.internal_networks.insert("closed".into());
         runtime.options.external_networks.insert("proxy".into());
-        let mut expected = container.clone();
-        let networks = &mut expected.runtime.networks;
-        networks.insert("shop".into(), vec!["www".to_owned()]);
-        let known = async |index| without_served_aliases(Some(&RemoteWeb), &container, index).await;
-        assert_eq!(known(1).await, expected);
-        assert_eq!(known(0).await, container);
+        let mut expected = runtime.clone();
+        expected.networks.insert("shop".into(), Vec::new());
+        expected.options.dns = vec!["10.0.0.254".into()];
+        use_resolvers(&Node, &mut runtime, Vec::new()).await;
+        assert_eq!(runtime, expected);
+    }
+
+    #[tokio::test]
+    async fn a_container_s_own_servers_follow_a_resolver_that_forwards_to_them() {
+        for (own, forwarder) in [
+            (["192.0.2.1", "192.0.2.2"], "10.0.0.2"),
+            (["127.0.0.1", "192.0.2.2"], "10.0.0.0"),
+        ] {
+            let mut runtime = Runtime::default();
+            runtime.options.dns = own.map(str::to_owned).into();
+            use_resolvers(&Node, &mut runtime, Vec::new()).await;
+            assert_eq!(runtime.options.dns, [forwarder, own[0], own[1]]);
+        }
     }
 
     #[test]

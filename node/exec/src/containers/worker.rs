@@ -219,9 +219,8 @@ impl Worker {
         let container = &mut container.clone();
         container.image.clone_from(&image.reference);
         anonymous::mount(&shared, self.key, container, &image.volumes)?;
-        let (resolver, index) = (shared.resolvers.get().map(Arc::as_ref), self.key.0.index);
-        let container = &resolvers::without_served_aliases(resolver, container, index).await;
-        let (mut body, cannot) = create::body(launch, container, shared.whose(), engine.can);
+        let container = &resolvers::ensure(&shared, engine, container).await?;
+        let (body, cannot) = create::body(launch, container, shared.whose(), engine.can);
         for what in cannot {
             shared
                 .warn_once(format!(
@@ -229,11 +228,6 @@ impl Worker {
                      without it"
                 ))
                 .await;
-        }
-        let asked = resolvers::ensure(&shared, engine, container).await?;
-        if !asked.is_empty() {
-            let asked = asked.iter().map(ToString::to_string);
-            body.host_config.get_or_insert_default().dns = Some(asked.collect());
         }
         let note = Note {
             boot: shared.boot.clone(),
