@@ -390,11 +390,15 @@ pub(super) enum Joined {
 
 /// Merges what another owner knows of a task into what is known here.
 pub(super) fn join(job: &mut Job, news: &TaskCopy) -> Joined {
+    let is_restorable = crate::replicas::is_service(&job.spec) && !job.is_stopping();
     let Some(task) = job.task_mut(news.index) else {
         return Joined::Same;
     };
     let mut joined = Joined::Same;
-    if news.halting && !task.halting {
+    // `scale` restores a stopped replica in a later generation. Owners of older versions keep reporting the stop.
+    if is_restorable && news.generation.max(task.generation) > 0 {
+        task.halting = false;
+    } else if news.halting && !task.halting {
         task.halting = true;
         joined = if task.state.is_over() {
             Joined::Changed

@@ -457,8 +457,11 @@ fn trouble(job: &Job, is_late: bool) -> Option<String> {
 
 /// Whether a task of one job may have to end before one of the other can begin.
 fn bars(old: &JobSpec, new: &JobSpec) -> bool {
-    let mut ports = new.ports().iter();
-    if ports.any(|port| old.ports().iter().any(|other| port.bars(other))) {
+    let (wanted, held) = (new.reserved_ports(), old.reserved_ports());
+    if wanted
+        .iter()
+        .any(|port| held.iter().any(|other| port.bars(other)))
+    {
         return true;
     }
     // At which ports of the node these listen nobody says.
@@ -467,14 +470,6 @@ fn bars(old: &JobSpec, new: &JobSpec) -> bool {
         container.is_some_and(|container| container.runtime.host_network)
     };
     if shares_network(old) && shares_network(new) {
-        return true;
-    }
-    let is_process = |spec: &JobSpec| spec.container.is_none() && spec.vm.is_none();
-    let answers_at = |spec: &JobSpec| {
-        let ready = spec.ready.as_ref().filter(|_| is_process(spec));
-        ready.map(|ready| ready.port).filter(|port| *port != 0)
-    };
-    if answers_at(new).is_some() && answers_at(new) == answers_at(old) {
         return true;
     }
     let volumes: BTreeSet<&str> = old.binding_volumes().collect();
