@@ -9,6 +9,8 @@
 mod after;
 #[path = "samples/places.rs"]
 mod places;
+#[path = "samples/runs.rs"]
+mod runs;
 #[path = "samples/updates.rs"]
 mod updates;
 
@@ -506,7 +508,7 @@ fn samples() -> Vec<(&'static str, Message)> {
         .into_iter()
         .map(|(name, m)| (name, Message::Gossip(m)));
     let jobs = jobs().into_iter().chain(places::messages());
-    let jobs = jobs.chain(updates::messages());
+    let jobs = jobs.chain(updates::messages()).chain(runs::messages());
     let jobs = jobs.map(|(name, m)| (name, Message::Jobs(m)));
     gossip.chain(jobs).chain(after::messages()).collect()
 }

@@ -151,6 +151,26 @@ impl Owner {
             candidates: Vec::new(),
         };
         job.waits = Some((Arc::new(decision), text));
+        self.ask_about_conditions(key.1, ctx);
+    }
+
+    /// Whether a scheduled job still waits for another job to succeed. The success is stored in the schedule's record,
+    /// because its runs continue long after the other job's result has expired.
+    pub(super) fn schedule_awaits_success(&mut self, id: JobId, ctx: &mut Ctx<'_>) -> bool {
+        let after = self.jobs.get(&id).map_or(&[][..], |job| &job.spec.after);
+        let waits = after.iter().any(|it| it.condition == Condition::Succeeded)
+            && self.awaits_others(id, ctx);
+        if waits && self.jobs.get(&id).is_some_and(is_held) {
+            self.ask_about_conditions(id, ctx);
+        }
+        waits
+    }
+
+    fn ask_about_conditions(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
+        let (Some(job), Some(known)) = (self.jobs.get(&id), self.prerequisites.get_mut(&id)) else {
+            return;
+        };
+        let spec = &job.spec;
         let all = known.asked.is_multiple_of(ASK_ALL) || known.actors.is_empty();
         known.asked = known.asked.wrapping_add(1);
         let asked: BTreeSet<NodeId> = if all {
@@ -164,7 +184,7 @@ impl Owner {
         };
         for node in asked {
             let question = JobMessage::Await {
-                job: key.1,
+                job: id,
                 project: spec.project.clone(),
                 items: spec.after.clone(),
             };
@@ -238,6 +258,13 @@ impl Owner {
 /// Whether a job has conditions and no release on record. A new version of a service does not wait.
 fn is_held(job: &Job) -> bool {
     !job.spec.after.is_empty() && job.spec.replaces.is_none() && job.update.released == 0
+}
+
+/// The conditions for a run of a scheduled job.
+pub(super) fn conditions_for_run(schedule: &Job) -> Vec<After> {
+    let mut after = schedule.spec.after.clone();
+    after.retain(|it| is_held(schedule) || it.condition != Condition::Succeeded);
+    after
 }
 
 fn has_started(job: &Job) -> bool {

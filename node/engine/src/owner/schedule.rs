@@ -10,6 +10,7 @@ use starling_wire::jobs::JobMessage;
 use starling_wire::schedule::Overlap;
 use starling_wire::{JobId, JobSpec, NodeId, RunOf, Schedule, SpecError, Time};
 
+use super::prerequisites::conditions_for_run;
 use super::runs::ActiveRun;
 use super::{Owner, Timer};
 use crate::context::Ctx;
@@ -57,6 +58,9 @@ impl Owner {
     pub(super) fn on_schedule_due(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
         self.scheduled.remove(&id);
         match self.start_due_runs(id, None, ctx) {
+            Some(_) if self.schedule_awaits_success(id, ctx) => {
+                self.watch_schedule(id, ctx.now + SOON);
+            }
             Some(pause) => self.watch_schedule(id, ctx.now + pause),
             None => self.runs.forget(id),
         }
@@ -273,6 +277,7 @@ impl Owner {
             schedule: None,
             run_of: Some(run.of),
             replaces: None,
+            after: conditions_for_run(plan),
             key: String::new(),
             original: None,
             ..(*plan.spec).clone()

@@ -20,6 +20,7 @@ mod prerequisites;
 mod promises;
 mod reconcile;
 mod returning;
+mod runs;
 mod schedules;
 mod scouts;
 mod seeds;

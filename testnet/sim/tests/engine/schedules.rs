@@ -18,7 +18,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-fn every(pattern: &str, millis: u64) -> JobSpec {
+pub(crate) fn every(pattern: &str, millis: u64) -> JobSpec {
     JobSpec {
         name: "backup".into(),
         count: 1,
@@ -39,7 +39,7 @@ fn every(pattern: &str, millis: u64) -> JobSpec {
     }
 }
 
-fn formed(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
+pub(crate) fn formed(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
     let mut world = World::new(seed, Options::new(nodes));
     assert!(world.run_until(10 * SECOND, World::is_formed));
     let nodes = world.nodes();
@@ -223,6 +223,7 @@ fn a_schedule_that_nobody_can_read_is_refused() {
     let (mut world, nodes) = formed(4, 1);
     for (pattern, zone, field) in [
         ("* * * *", "UTC", "schedule"),
+        ("0 0 30 2 *", "UTC", "schedule"),
         ("@daily", "Nowhere/Land", "time_zone"),
     ] {
         let mut spec = every(pattern, 1);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_wire::update::DEFAULT_WATCH_MS;
-use starling_wire::{JobId, JobSpec, Time};
+use starling_wire::{JobId, JobSpec, ResolvedImage, Time};
 
 use crate::job::Job;
 
@@ -14,7 +14,22 @@ const MAX_DEPTH: usize = 64;
 impl Job {
     /// Whether both jobs run the same version of a service, as before and after a restart.
     pub fn is_same_version(&self, other: &Self) -> bool {
+        // A restart records the image IDs if the job had none.
+        let lacks_ids = |job: &Self| {
+            job.spec
+                .container
+                .iter()
+                .all(|it| it.resolved.ids.is_empty())
+        };
+        let container = |job: &Self| {
+            let mut container = job.spec.container.clone()?;
+            if lacks_ids(self) || lacks_ids(other) {
+                container.resolved = ResolvedImage::default();
+            }
+            Some(container)
+        };
         let content = |job: &Self| JobSpec {
+            container: container(job),
             replaces: None,
             key: String::new(),
             count: 0,
