@@ -1,5 +1,6 @@
 //! Tasks as containers, with this machine's engine and an image of our own.
 
+mod cached_addresses;
 mod callers;
 mod checked;
 mod compose;

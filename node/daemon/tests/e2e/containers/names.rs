@@ -79,7 +79,7 @@ pub(super) async fn apply(world: &World, text: &str) -> Said {
     let file = world.root().join("compose.yaml");
     std::fs::write(&file, text).unwrap();
     let args = ["apply", "-f", file.to_str().unwrap(), "--project", "shop"];
-    world.cli(1, &args).await
+    world.cli(world.fleet.members.len().min(2) - 1, &args).await
 }
 
 /// Waits until each service has all of its tasks ready, on nodes of their own. Returns the names of those with `web`.
@@ -172,7 +172,7 @@ async fn a_stack_finds_itself_by_name_and_outlives_a_machine() {
         "{longest} s without an answer: {:?}",
         &answers[before - 1..]
     );
-    // The name leads to the replica on the client's node again, though the engine does not know it by that name.
+    // The name has an address of its own, which does not follow either replica.
     let look_up = async |name: &str| {
         let script = format!("nslookup -type=a {name} | grep Address | tail -n 1");
         let args = ["exec", &client, "--", "sh", "-c", &script];
@@ -183,7 +183,7 @@ async fn a_stack_finds_itself_by_name_and_outlives_a_machine() {
         look_up("1.web.internal").await,
     ];
     assert_ne!(by_index[0], by_index[1]);
-    assert!(by_index.contains(&look_up("web").await), "{by_index:?}");
+    assert!(!by_index.contains(&look_up("web").await), "{by_index:?}");
     world.end().await;
 }
 
