@@ -35,6 +35,7 @@ mod machines;
 mod marks;
 mod names;
 mod names_measured;
+mod needs;
 mod output;
 mod page;
 mod placement;

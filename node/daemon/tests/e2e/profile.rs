@@ -3,6 +3,7 @@
 use rustix::process::{Pid, Signal, kill_process};
 use starling_api::JobState;
 
+use crate::needs::{Part, need};
 use crate::world::{SOON, World, finish, until};
 
 /// Whether all jobs are over, as a member tells.
@@ -13,6 +14,7 @@ async fn all_over(world: &World) -> bool {
 
 #[tokio::test]
 async fn a_profile_shows_what_each_resource_costs_and_leaves_nothing() {
+    need(Part::Canary);
     let world = World::of(1).await;
     let script = "i=0; while [ $i -lt 200000 ]; do i=$((i+1)); done";
     let job = world
@@ -63,6 +65,7 @@ async fn a_profile_shows_what_each_resource_costs_and_leaves_nothing() {
 
 #[tokio::test]
 async fn a_profile_that_is_broken_off_leaves_nothing() {
+    need(Part::Canary);
     let world = World::of(1).await;
     // Never over, and silent: each copy would be waited for until its time is up.
     let job = world.submit(0, &["--", "sleep", "3600"]).await;

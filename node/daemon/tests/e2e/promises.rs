@@ -2,6 +2,7 @@
 
 use starling_api::{JobDetail, TaskState};
 
+use crate::needs::{Part, need};
 use crate::world::{World, skipped};
 
 /// Whether a job's only task runs on a node.
@@ -18,6 +19,7 @@ async fn why_tells_whom_a_noisy_neighbour_disturbed() {
     if std::fs::read("/proc/self/schedstat").is_err() {
         return skipped("the kernel does not tell how long tasks wait for the processor");
     }
+    need(Part::Canary);
     let world = World::of(2).await;
     world.cli(0, &["drain", "node-1"]).await.ok();
     // What they take from one another is to be felt, and not by other tests.

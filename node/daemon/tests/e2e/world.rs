@@ -14,7 +14,7 @@ use starling_api::{
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 
-use crate::leftovers;
+use crate::{leftovers, needs};
 
 /// The program under test.
 pub(crate) const EXE: &str = env!("CARGO_BIN_EXE_starling");
@@ -70,7 +70,7 @@ impl World {
 
     /// As [`World::of`], with flags for each `starling up`.
     pub(crate) async fn with(count: usize, flags: &[&str]) -> Self {
-        Self::start(folder(), Path::new(EXE), count, flags).await
+        Self::start_lean(folder(), Path::new(EXE), count, flags).await
     }
 
     /// `count` daemons on machines that can be cut off.
@@ -81,7 +81,14 @@ impl World {
     pub(crate) async fn on_with(wires: &Wires, count: usize, flags: &[&str]) -> Self {
         let root = folder();
         let exe = wires.program(root.path(), Path::new(EXE)).unwrap();
-        Self::start(root, &exe, count, flags).await
+        Self::start_lean(root, &exe, count, flags).await
+    }
+
+    /// Starts daemons with only the parts that the test [needs](needs::need).
+    async fn start_lean(root: tempfile::TempDir, exe: &Path, count: usize, flags: &[&str]) -> Self {
+        let configuration = needs::configuration(root.path());
+        let flags = [&["--config", &configuration], flags].concat();
+        Self::start(root, exe, count, &flags).await
     }
 
     /// `count` daemons in a folder, by this program.

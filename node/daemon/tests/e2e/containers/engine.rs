@@ -9,6 +9,7 @@ use serde_json::json;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 
+use crate::needs::{Part, need};
 use crate::world::{SOON, World, skipped, until};
 
 /// This machine's architecture, in the words of images.
@@ -115,6 +116,7 @@ impl Drop for Engine {
 
 /// What was made; or, where it is not needed, a word about why it could not be.
 pub(super) fn or_skipped<T>(made: Result<T, String>) -> Option<T> {
+    need(Part::Containers);
     match made {
         Ok(made) => Some(made),
         Err(why) if std::env::var_os(NEEDED).is_some() => {

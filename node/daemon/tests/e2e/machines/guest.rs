@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use starling_api::{JobRequest, VmRequest};
 
+use crate::needs::{Part, need};
 use crate::world::{SOON, World, skipped, until};
 
 /// Set where a test that is skipped must fail.
@@ -103,6 +104,7 @@ pub(crate) fn qemu() -> bool {
 
 /// What is there; or, where it is not needed, a word about why it is not.
 pub(crate) fn or_skipped<T>(there: Option<T>, why: &str) -> Option<T> {
+    need(Part::VirtualMachines);
     if there.is_none() {
         let needed = std::env::var_os(NEEDED).is_some();
         assert!(
