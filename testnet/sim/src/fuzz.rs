@@ -8,6 +8,7 @@ mod faults;
 mod ordered;
 mod pressed;
 mod run;
+mod services;
 mod split;
 mod updated;
 
@@ -45,9 +46,9 @@ pub enum Weather {
     /// Disks fill up, are mounted read-only or stand still, and work again; daemons and machines crash
     /// meanwhile.
     Worn,
-    /// As stormy, and the job is a service that gets new versions, and more or fewer tasks.
+    /// As stormy, and the job is a service that gets new versions, and more or fewer tasks. Some runs add a long partition.
     Updated,
-    /// As stormy, and jobs wait for others before they begin.
+    /// As stormy, and jobs wait for others before they begin. Some runs add a service whose dependencies disappear.
     Ordered,
     /// As stormy, and the job is a service whose volume is copied; sometimes the machine that has it burns down.
     Copied,

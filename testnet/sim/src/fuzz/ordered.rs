@@ -75,6 +75,10 @@ impl Run {
         }
         self.all_end()?;
         self.in_order()?;
+        if self.rng.random_ratio(1, 3) {
+            self.dependent_service()?;
+            self.stop_all();
+        }
         self.nothing_left()?;
         Ok(self.sum_up())
     }

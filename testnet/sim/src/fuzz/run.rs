@@ -76,7 +76,7 @@ fn options(rng: &mut ChaCha12Rng, weather: Weather) -> Options {
     if weather == Weather::Pressed {
         options.truth = pressed::truth();
     }
-    if weather == Weather::Updated {
+    if matches!(weather, Weather::Updated | Weather::Ordered) {
         for machine in &mut options.machines {
             let checks = ("readiness".to_owned(), "checked".to_owned());
             machine.labels.push(checks);

@@ -142,6 +142,42 @@ fn a_job_waits_only_before_its_first_start() {
     );
 }
 
+/// Any one of the owners can continue from the moment the first task starts.
+#[test]
+fn a_started_service_does_not_wait_again_whichever_nodes_fail() {
+    for seed in 0..12 {
+        let (mut world, nodes) = formed(seed);
+        let db = world.submit(nodes[0], service("db", 3_000, &[])).unwrap();
+        let web = service("web", 100, &["db:healthy"]);
+        let web = world.submit(nodes[0], web).unwrap();
+        assert!(world.run_until(30 * SECOND, |world| !starts(world, web).is_empty()));
+        let survivor = acted(&world, web).unwrap().owners[1 + seed as usize % 2];
+        for node in &nodes {
+            world.kill(*node, true);
+        }
+        world.boot(survivor);
+        world.command(survivor, Command::Stop(Target::Job(db)));
+        let runs = |world: &World| acted(world, web).is_some_and(|job| job.counts.running == 2);
+        assert!(
+            world.run_until(60 * SECOND, runs),
+            "seed {seed}: {}",
+            waits(&world, web)
+        );
+    }
+}
+
+#[test]
+fn a_finished_dependency_counts_while_its_acting_owner_is_down() {
+    let (mut world, nodes) = formed(3);
+    world.submit(nodes[0], job("migrate", 1, &[])).unwrap();
+    world.run_for(10 * SECOND);
+    world.kill(nodes[0], true);
+    world.run_for(20 * SECOND);
+    let web = service("web", 100, &["migrate:succeeded"]);
+    let web = world.submit(nodes[1], web).unwrap();
+    assert!(world.run_until(20 * SECOND, |world| starts(world, web).len() == 2));
+}
+
 /// A job of the same name in another project is another job.
 #[test]
 fn names_are_of_a_project() {

@@ -1,5 +1,8 @@
 //! Jobs that take the place of earlier ones, and services that get more or fewer tasks.
 
+mod partitions;
+mod timers;
+
 use std::time::Duration;
 
 use starling_engine::{Command, CommandError, EventKind, JobState, Reply, Target};
@@ -189,6 +192,62 @@ fn a_version_that_crashes_is_taken_back_or_left_to_be_looked_at() {
         }
         assert!(running(&world, new).is_empty());
     }
+}
+
+#[test]
+fn a_version_that_crashes_after_it_was_ready_is_rolled_back_after_three_attempts() {
+    // Replicas, run time, exit code, and whether the tasks have a readiness check.
+    for (count, millis, code, is_checked) in [
+        (1, "1000", "1", false),
+        (1, "1000", "0", false),
+        (3, "1000", "1", true),
+        (8, "6000", "1", true),
+    ] {
+        let (mut world, nodes) = formed(3, 3);
+        let old = world.submit(nodes[0], service(count, WELL)).unwrap();
+        world.run_for(5 * SECOND);
+        let mut spec = replacing(old, service(count, WELL));
+        spec.command = vec!["sim".into(), millis.into(), code.into()];
+        spec.ready = spec.ready.filter(|_| is_checked);
+        spec.update = None;
+        let new = world.submit(nodes[0], spec).unwrap();
+        let rolled_back = |w: &World| told(w, new, EventKind::UpdateTakenBack) == 1;
+        assert!(world.run_until(60 * SECOND, rolled_back), "{count} {code}");
+        assert_eq!(starts(&world, new).into_iter().max(), Some(3));
+        world.run_for(20 * SECOND);
+        assert_eq!(running(&world, old).len(), count as usize);
+    }
+}
+
+#[test]
+fn tasks_that_exit_cleanly_after_the_watch_time_do_not_fail_an_update() {
+    let (mut world, nodes) = formed(3, 3);
+    let old = world.submit(nodes[0], service(2, WELL)).unwrap();
+    world.run_for(5 * SECOND);
+    // The fourth task has no room, so the update stays in progress.
+    let mut spec = replacing(old, service(4, WELL));
+    spec.command = vec!["sim".into(), "3000".into(), "0".into()];
+    spec.need.cpu = 3_000;
+    spec.update.as_mut().unwrap().within_ms = 600_000;
+    let new = world.submit(nodes[0], spec).unwrap();
+    let repeated = |w: &World| starts(w, new).first().is_some_and(|starts| *starts > 4);
+    assert!(world.run_until(120 * SECOND, repeated));
+    assert_eq!(told(&world, new, EventKind::UpdateTakenBack), 0);
+}
+
+#[test]
+fn the_version_before_restarts_is_kept_for_a_rollback() {
+    let (mut world, nodes) = partitions::short_retention(1, 3);
+    let mut versions = vec![world.submit(nodes[0], service(1, &["sim", "100"])).unwrap()];
+    for check in [&["sim", "200"], WELL, WELL, WELL] {
+        world.run_for(5 * SECOND);
+        let next = replacing(*versions.last().unwrap(), service(1, check));
+        versions.push(world.submit(nodes[0], next).unwrap());
+        assert!(complete(&mut world, 60 * SECOND, *versions.last().unwrap()));
+    }
+    world.run_for(200 * SECOND);
+    let kept = versions.iter().map(|id| acted(&world, *id).is_some());
+    assert_eq!(kept.collect::<Vec<_>>(), [false, true, true, true, true]);
 }
 
 #[test]
