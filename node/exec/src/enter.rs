@@ -19,7 +19,7 @@ use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use crate::runner::reason;
 use crate::vms::{End, Machine, supervise};
-use crate::watchdog;
+use crate::{freeze, watchdog};
 
 /// The exit code of a task whose program did not start.
 pub(crate) const NOT_STARTED: i32 = 127;
@@ -118,7 +118,8 @@ impl Plan {
 }
 
 /// What the hidden subcommand does, given the arguments after it: become the task's program, or
-/// tell the runner why not and exit with 127; or be the runner's watchdog. Call it before any thread is started.
+/// tell the runner why not and exit with 127; or be the runner's watchdog, or the guard of a freeze.
+/// Call it before any thread is started.
 pub fn enter_main(args: impl IntoIterator<Item = OsString>) -> ! {
     let mut args = args.into_iter().peekable();
     if args.next_if(|word| word == watchdog::WORD).is_some() {
@@ -127,6 +128,9 @@ pub fn enter_main(args: impl IntoIterator<Item = OsString>) -> ! {
             eprintln!("the watchdog ends: {error}");
         }
         std::process::exit(i32::from(watched.is_err()));
+    }
+    if args.next_if(|word| word == freeze::WORD).is_some() {
+        std::process::exit(i32::from(freeze::guard_main(args).is_err()));
     }
     if args.next_if(|word| word == INSIDE).is_some() {
         let plan = Plan::from_args(args);

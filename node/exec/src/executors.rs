@@ -16,6 +16,7 @@ use crate::ExecError;
 use crate::client::{ExecConfig, Processes, RunnerPid};
 use crate::containers::{Containers, ContainersConfig};
 use crate::executor::Executor;
+use crate::freeze::{FreezeError, Freezer, Frozen};
 use crate::inside::{Dialogue, Inside};
 use crate::launch::{ExecEvent, Held, Launch};
 use crate::logs::Logs;
@@ -32,6 +33,7 @@ pub struct Executors {
     /// What runs virtual machines here.
     qemu: Option<vms::Found>,
     inside: Inside,
+    freezer: Freezer,
 }
 
 /// What happens to its tasks.
@@ -69,6 +71,7 @@ impl Executors {
     ) -> Result<(Self, Vec<Held>, ExecEvents), ExecError> {
         config.keeps_logs = true;
         let inside = Inside::new(&config);
+        let freezer = Freezer::open(&config);
         let remembered = config.dir.with_file_name("qemu");
         let (opened, qemu, found) = tokio::join!(
             Processes::open(config.clone()),
@@ -93,6 +96,7 @@ impl Executors {
             logs,
             qemu,
             inside,
+            freezer,
         };
         let events = ExecEvents {
             processes: process_events,
@@ -151,9 +155,32 @@ impl Executors {
         self.containers.running()
     }
 
+    /// Freezes all processes of these tasks, for at most `limit`. They resume when the result is dropped or this process
+    /// exits. Stopping one of them ends the freeze, and commands to run inside them wait for its end.
+    pub async fn freeze(
+        &self,
+        tasks: &[(TaskId, Epoch)],
+        limit: Duration,
+    ) -> Result<Frozen, FreezeError> {
+        let executors = (&self.processes, &self.containers);
+        self.freezer.freeze(tasks, executors, limit).await
+    }
+
+    /// Runs a check of a task; none if it times out. Time in which the task is frozen does not count, and a check that
+    /// fails across a freeze is repeated once.
+    pub async fn check_within<F: Future<Output = Result<(), String>>>(
+        &self,
+        key: (TaskId, Epoch),
+        timeout: Duration,
+        check: impl FnMut() -> F,
+    ) -> Option<Result<(), String>> {
+        self.freezer.check_within(key, timeout, check).await
+    }
+
     /// Runs a command where a process or container runs, as its user and within its limits. An error, for people, unless
     /// it ends with 0.
     pub async fn run_inside(&self, key: (TaskId, Epoch), command: &[String]) -> Result<(), String> {
+        self.freezer.until(key, false).await;
         if self.containers.knows(key) {
             return self.containers.run_inside(key, command).await;
         }
@@ -168,6 +195,7 @@ impl Executors {
         key: (TaskId, Epoch),
         dialogue: Dialogue,
     ) -> Result<i32, String> {
+        self.freezer.until(key, false).await;
         if self.containers.knows(key) {
             return self.containers.talk(key, dialogue).await;
         }
@@ -253,7 +281,11 @@ impl Executor for Executors {
     }
 
     fn stop(&self, task: TaskId, epoch: Epoch, outcome: Outcome) {
-        self.of((task, epoch)).stop(task, epoch, outcome);
+        let executors = self.clone();
+        // A frozen task could not use its grace period.
+        self.freezer.with_thawed((task, epoch), move || {
+            executors.of((task, epoch)).stop(task, epoch, outcome);
+        });
     }
 
     fn acknowledge(&self, tasks: Vec<(TaskId, Epoch)>) {
@@ -269,6 +301,7 @@ impl Executor for Executors {
     }
 
     fn shutdown(&self, deadline: Duration) -> BoxFuture<'_, ()> {
+        self.freezer.interrupt();
         let both = [
             self.processes.shutdown(deadline),
             self.containers.shutdown(deadline),

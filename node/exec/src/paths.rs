@@ -34,6 +34,9 @@ pub(crate) const REMOVED: &str = "logs.removed";
 /// Holds a note for each container.
 pub(crate) const CONTAINERS: &str = "containers";
 
+/// Holds the journal of a freeze while it lasts.
+pub(crate) const FROZEN: &str = "frozen";
+
 /// The rights of a folder that others may pass through without seeing what is in it.
 pub const PASSABLE: u32 = 0o711;
 

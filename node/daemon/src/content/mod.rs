@@ -8,6 +8,7 @@
 //! The engine knows of a job's files only what the job says; when they are fetched, and from whom, is
 //! decided here.
 
+mod capture;
 mod chunk_stream;
 mod collect;
 mod export;

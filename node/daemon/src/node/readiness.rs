@@ -10,7 +10,7 @@ use starling_exec::{ExecEvent, Executor as _, Executors};
 use starling_wire::{Epoch, Health, HealthCheck, JobSpec, Outcome, Readiness, TaskId, Transport};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::handle::Handle;
 use super::http_get;
@@ -212,8 +212,11 @@ impl Probe {
         let Ok(_turn) = self.turns.acquire().await else {
             return Err("the daemon ends".to_owned());
         };
-        let late = |_| format!("no answer within {} ms", within.as_millis());
-        timeout(within, self.answers()).await.map_err(late)?
+        let late = || format!("no answer within {} ms", within.as_millis());
+        let answer = self
+            .executors
+            .check_within(self.key, within, || self.answers());
+        answer.await.ok_or_else(late)?
     }
 
     async fn answers(&self) -> Result<(), String> {

@@ -218,7 +218,7 @@ pub(crate) fn clear_leftovers(tag: &str) {
             };
             for entry in entries.flatten() {
                 if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                    destroy(&entry.path());
+                    destroy_all(&entry.path());
                 }
             }
             let _ = fs::remove_dir(&base);
@@ -273,7 +273,7 @@ impl TaskGroup {
     /// Kills what is left in the groups and removes them. May take a second; not for the runner's
     /// main loop.
     pub(crate) fn destroy(&self) {
-        self.dirs.iter().for_each(|dir| destroy(dir));
+        self.dirs.iter().for_each(|dir| destroy_all(dir));
     }
 }
 

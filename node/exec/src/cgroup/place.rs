@@ -4,6 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::freeze::GROUP_PREFIX;
+
 /// The leaf that takes Starling's own processes where the group that they share is divided.
 const LEAF: &str = "starling-main";
 
@@ -14,6 +16,8 @@ pub(crate) struct Place {
     pub(crate) mount: PathBuf,
     /// The group that this process was put into. If that has been divided, the process is in its leaf.
     pub(crate) own: PathBuf,
+    /// The group that holds the process, apart from a freeze; none if the mount does not show it.
+    pub(crate) current: Option<PathBuf>,
     /// Its version 1 controllers; none for version 2.
     controllers: Option<Vec<String>>,
 }
@@ -25,6 +29,7 @@ impl Place {
         Self {
             mount,
             own,
+            current: None,
             controllers: None,
         }
     }
@@ -133,9 +138,14 @@ fn parse_mount(line: &str, groups: &str) -> Option<Place> {
         _ => return None,
     };
     // Inside a container the mount shows a part of the hierarchy only.
-    let below = Path::new(group)
-        .strip_prefix(&root)
-        .unwrap_or_else(|_| Path::new(""));
+    let group = match group.rsplit_once('/') {
+        Some((parent, name)) if name.starts_with(GROUP_PREFIX) => &group[..=parent.len()],
+        _ => group,
+    };
+    let below = Path::new(group).strip_prefix(&root).ok();
+    let current = below.filter(|below| !below.starts_with(".."));
+    let current = current.map(|below| mount.join(below));
+    let below = below.unwrap_or_else(|| Path::new(""));
     let below = match below.parent() {
         Some(parent) if below.ends_with(LEAF) => parent,
         _ => below,
@@ -143,6 +153,7 @@ fn parse_mount(line: &str, groups: &str) -> Option<Place> {
     let own = Some(mount.join(below)).filter(|own| own.is_dir());
     Some(Place {
         own: own.unwrap_or_else(|| mount.clone()),
+        current,
         mount,
         controllers,
     })
@@ -194,6 +205,8 @@ mod tests {
             dir.path().display()
         );
         let found = Hierarchies::parse(&mounts, "0::/a.scope/starling-main\n");
+        let frozen = "0::/a.scope/starling-main/starling-freeze-1\n";
+        assert_eq!(Hierarchies::parse(&mounts, frozen), found);
         let place = found.v2().unwrap();
         assert_eq!(place.own, dir.path().join("a.scope"));
         assert_eq!(place.leaf(), dir.path().join("a.scope/starling-main"));

@@ -28,6 +28,8 @@ pub(super) struct Engine {
     pub(super) path: PathBuf,
     /// Whether its containers end with it.
     pub(super) takes_along: bool,
+    /// Whether user IDs in its containers may differ from those on the host.
+    pub(super) maps_users: bool,
     /// The folder in which it keeps images and containers.
     root: Option<PathBuf>,
 }
@@ -62,6 +64,8 @@ impl Engine {
                     can: abilities(&info),
                     path: path.to_owned(),
                     takes_along: facts.engine != PODMAN && info.live_restore_enabled != Some(true),
+                    maps_users: (info.security_options.iter().flatten())
+                        .any(|option| option.contains("rootless") || option.contains("userns")),
                     root: info.docker_root_dir.map(PathBuf::from),
                     facts,
                 })
@@ -77,6 +81,7 @@ impl Engine {
             can: self.can,
             path: self.path.clone(),
             takes_along: self.takes_along,
+            maps_users: self.maps_users,
             root: self.root.clone(),
         })
     }
@@ -99,7 +104,7 @@ impl Engine {
     }
 }
 
-fn open(path: &Path) -> Result<Docker, Error> {
+pub(super) fn open(path: &Path) -> Result<Docker, Error> {
     let text = path.to_string_lossy();
     Docker::connect_with_unix(&text, ANSWER_WITHIN.as_secs(), API_DEFAULT_VERSION)
 }

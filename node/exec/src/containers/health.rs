@@ -11,7 +11,7 @@ use bollard::models::{
 use bollard::query_parameters::EventsOptions;
 use futures::{Stream, StreamExt, stream};
 use starling_wire::{Health, HealthCheck};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::engine::Engine;
 use super::exits::state_of;
@@ -19,6 +19,9 @@ use super::exits::state_of;
 /// How long after the first look the next one is, whatever the engine tells: what changed before it was
 /// listened to is seen then. After that it is looked so often.
 const LOOK: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+
+/// The number of failed checks that make a container unhealthy by default.
+const DEFAULT_RETRIES: i64 = 3;
 
 /// The longest reason, in characters: it must fit into a note.
 const MAX_REASON: usize = 160;
@@ -61,6 +64,7 @@ pub(super) fn follow<'a>(
         events: checked.then(|| listen(engine, name)),
         first: state.as_ref().and_then(news),
         last: None,
+        since: Instant::now(),
     };
     stream::unfold(following, |mut following| async {
         let news = following.next().await?;
@@ -75,12 +79,14 @@ struct Following<'a> {
     events: Option<Events<'a>>,
     first: Option<News>,
     last: Option<Health>,
+    since: Instant,
 }
 
 impl Following<'_> {
     async fn next(&mut self) -> Option<News> {
         let mut pause = LOOK.1;
-        if let Some(first) = self.first.take() {
+        let first = self.first.take();
+        if let Some(first) = first.filter(|first| first.health != Health::Unhealthy) {
             self.last = Some(first.health);
             return Some(first);
         }
@@ -105,13 +111,44 @@ impl Following<'_> {
             if !is_checked(&state) {
                 return None;
             }
-            if let Some(news) = news(&state)
-                && self.last.replace(news.health) != Some(news.health)
-            {
-                return Some(news);
+            let Some(news) = news(&state).filter(|news| Some(news.health) != self.last) else {
+                continue;
+            };
+            if news.health == Health::Unhealthy && !self.has_failed(&state).await {
+                pause = LOOK.0;
+                continue;
             }
+            self.last = Some(news.health);
+            return Some(news);
         }
     }
+
+    async fn has_failed(&mut self, state: &ContainerState) -> bool {
+        let container = self.engine.docker.inspect_container(self.name, None).await;
+        let check = container
+            .ok()
+            .and_then(|container| container.config?.healthcheck);
+        let starting_for = (self.last == Some(Health::Starting)).then(|| self.since.elapsed());
+        check.is_none_or(|check| has_failed(state, &check, starting_for))
+    }
+}
+
+/// Whether the failures of a container that the engine calls unhealthy justify that. After a pause, Docker reports a
+/// single failure as unhealthy, and no longer applies the start period.
+fn has_failed(
+    state: &ContainerState,
+    check: &HealthConfig,
+    starting_for: Option<Duration>,
+) -> bool {
+    let retries = check.retries.filter(|retries| *retries > 0);
+    let failures = state
+        .health
+        .as_ref()
+        .and_then(|health| health.failing_streak);
+    let start_period = check.start_period.and_then(|nanos| nanos.try_into().ok());
+    let start_period = Duration::from_nanos(start_period.unwrap_or(0));
+    failures.is_none_or(|failures| failures >= retries.unwrap_or(DEFAULT_RETRIES))
+        && starting_for.is_none_or(|elapsed| elapsed >= start_period)
 }
 
 fn listen<'a>(engine: &'a Engine, name: &str) -> Events<'a> {
@@ -229,6 +266,22 @@ mod tests {
             assert_eq!(news(&state), None);
             assert!(is_checked(&state));
         }
+    }
+
+    #[test]
+    fn a_pause_shortens_neither_the_retries_nor_the_start_period() {
+        let check = config(&HealthCheck {
+            retries: 2,
+            start_period_ms: 10_000,
+            ..HealthCheck::default()
+        });
+        let failed = |failures, starting_for: Option<u64>| {
+            let mut state = state(Status::UNHEALTHY, vec![]);
+            state.health.as_mut().unwrap().failing_streak = Some(failures);
+            has_failed(&state, &check, starting_for.map(Duration::from_secs))
+        };
+        assert!(!failed(1, None) && failed(2, None));
+        assert!(!failed(5, Some(9)) && failed(5, Some(10)));
     }
 
     #[test]

@@ -23,6 +23,7 @@ mod mock;
 mod networks;
 mod notes;
 mod output;
+mod pause;
 mod pinned;
 mod registries;
 mod resolvers;
@@ -57,6 +58,7 @@ use engine::{Engine, is_missing};
 use image::Fetches;
 use labels::Whose;
 pub(crate) use notes::Notes;
+pub(crate) use pause::{ContainerAddress, Pausable};
 use worker::Worker;
 
 pub use image::{image_runs, processors_for};

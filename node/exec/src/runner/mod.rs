@@ -36,8 +36,9 @@ use std::path::Path;
 use rustix::fs::Mode;
 use starling_wire::{Epoch, TaskId};
 
+pub(crate) use marks::read as read_mark;
 pub(crate) use program::{reason, resolve};
-pub(crate) use recover::{Begun, GONE_WITHIN, kill_all};
+pub(crate) use recover::{Begun, GONE_WITHIN, kill_all, mark_of};
 pub(crate) use signals::Signals;
 pub(crate) use users::groups_of;
 pub use users::{group_number, user_numbers};

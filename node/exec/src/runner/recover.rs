@@ -28,7 +28,16 @@ pub(crate) struct Begun {
 
 /// A mark for this runner, which no other runner has or had.
 pub(super) fn own_mark(boot: &str) -> String {
-    let pid = std::process::id();
+    runner_mark(boot, std::process::id())
+}
+
+/// The mark of a task of the runner with this pid.
+pub(crate) fn mark_of(runner: u32, (task, epoch): super::Key) -> u64 {
+    let runner = runner_mark(&procfs::boot_id(), runner);
+    marks::number(&marks::text(&runner, task, epoch))
+}
+
+fn runner_mark(boot: &str, pid: u32) -> String {
     let start = procfs::stat(pid).map_or(0, |stat| stat.start);
     let boot = boot.get(..8).unwrap_or("unknown");
     format!("{boot}-{pid}-{start}")

@@ -1,0 +1,297 @@
+//! Freezing tasks for the last pass of a volume copy.
+//!
+//! Processes are frozen through a temporary control group, and containers are paused by their engine. Each step is
+//! written to a journal before it is taken. The daemon normally undoes the steps itself. If it exits, reloads or hangs,
+//! a guard process does; if both are killed, the next daemon does.
+
+mod guard;
+mod journal;
+mod processes;
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_wire::{Epoch, TaskId};
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, oneshot, watch};
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::client::{ExecConfig, Processes};
+use crate::containers::{Containers, Pausable};
+use crate::paths;
+use crate::runner::Key;
+use guard::Guard;
+use journal::{Journal, Step};
+use processes::Members;
+
+pub(crate) use guard::{WORD, guard_main};
+pub(crate) use processes::GROUP_PREFIX;
+
+/// Why tasks were not frozen, or did not stay frozen.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FreezeError {
+    /// The journal, the guard process or a control group failed.
+    #[error("cannot freeze the tasks: {0}")]
+    Io(#[from] io::Error),
+    /// The container engine refused or did not answer.
+    #[error("cannot pause the container: {0}")]
+    Engine(String),
+    /// A process did not stop in time, or a task was started, stopped or resumed. A retry may succeed.
+    #[error("a task was started, stopped or resumed, or is blocked in the kernel")]
+    Interrupted,
+    /// The tasks were thawed because this limit was reached.
+    #[error("the tasks were frozen for the maximum of {} s", .0.as_secs())]
+    TimedOut(Duration),
+}
+
+/// Tasks that are frozen. Dropping it thaws them.
+#[derive(Debug)]
+pub struct Frozen {
+    release: oneshot::Sender<()>,
+    outcome: JoinHandle<Result<Duration, FreezeError>>,
+}
+
+impl Frozen {
+    /// Returns when the freeze has ended early. [`Frozen::thaw`] then gives the reason.
+    pub async fn interrupted(&mut self) {
+        self.release.closed().await;
+    }
+
+    /// Thaws the tasks and returns the duration of the freeze. Fails unless they were frozen all the time.
+    pub async fn thaw(self) -> Result<Duration, FreezeError> {
+        // If the freeze has ended already, its outcome says why.
+        let _ = self.release.send(());
+        self.outcome.await.map_err(io::Error::other)?
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    tasks: BTreeSet<Key>,
+    is_interrupted: bool,
+}
+
+/// Freezes one set of tasks at a time.
+#[derive(Clone, Debug)]
+pub(crate) struct Freezer(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    dir: PathBuf,
+    exe: PathBuf,
+    enter_args: Vec<OsString>,
+    runtime: Handle,
+    turn: Mutex<()>,
+    state: watch::Sender<State>,
+}
+
+impl Freezer {
+    /// Thaws, in the background, the tasks that an earlier daemon left frozen.
+    pub(crate) fn open(config: &ExecConfig) -> Self {
+        let dir = config.dir.join(paths::FROZEN);
+        for journal in Journal::all(&dir) {
+            tracing::warn!("thawing tasks that the previous daemon left frozen");
+            tokio::spawn(journal.recover());
+        }
+        Self(Arc::new(Shared {
+            dir,
+            exe: config.exe.clone(),
+            enter_args: config.enter_args.clone(),
+            runtime: Handle::current(),
+            turn: Mutex::default(),
+            state: watch::Sender::default(),
+        }))
+    }
+
+    pub(crate) async fn freeze(
+        &self,
+        tasks: &[(TaskId, Epoch)],
+        (processes, containers): (&Processes, &Containers),
+        limit: Duration,
+    ) -> Result<Frozen, FreezeError> {
+        let (in_engine, own): (Vec<Key>, Vec<Key>) =
+            tasks.iter().partition(|key| containers.knows(**key));
+        let pausable = in_engine.into_iter().map(|key| containers.pausable(key));
+        let pausable: Result<Vec<_>, _> = pausable.collect();
+        let freeze = Freeze {
+            containers: pausable.map_err(FreezeError::Engine)?,
+            members: Members::of(&own, processes),
+            shared: Arc::clone(&self.0),
+            tasks: tasks.iter().copied().collect(),
+            limit,
+        };
+        let (release, released) = oneshot::channel();
+        let (ready, is_ready) = oneshot::channel();
+        // In a task of its own, so that cancelling the caller never leaves a step half done.
+        let outcome = tokio::spawn(freeze.run(ready, released));
+        let frozen = Frozen { release, outcome };
+        match is_ready.await {
+            Ok(()) => Ok(frozen),
+            Err(_) => Err(frozen
+                .thaw()
+                .await
+                .err()
+                .unwrap_or(FreezeError::Interrupted)),
+        }
+    }
+
+    /// Returns when a task is frozen, or when it is not.
+    pub(crate) async fn until(&self, key: Key, is_frozen: bool) {
+        let mut state = self.0.state.subscribe();
+        // The sender is part of `self`.
+        let _ = state
+            .wait_for(|state| state.tasks.contains(&key) == is_frozen)
+            .await;
+    }
+
+    /// Ends the current freeze, if there is one.
+    pub(crate) fn interrupt(&self) {
+        self.0
+            .state
+            .send_modify(|state| state.is_interrupted = true);
+    }
+
+    /// Calls `action` now, or thaws the task first if it is frozen.
+    pub(crate) fn with_thawed(&self, key: Key, action: impl FnOnce() + Send + 'static) {
+        if !self.0.state.borrow().tasks.contains(&key) {
+            return action();
+        }
+        self.interrupt();
+        let freezer = self.clone();
+        self.0.runtime.spawn(async move {
+            // A retry of the copy must not freeze the task again first.
+            let _turn = freezer.0.turn.lock().await;
+            action();
+        });
+    }
+
+    /// See [`crate::Executors::check_within`].
+    pub(crate) async fn check_within<F: Future<Output = Result<(), String>>>(
+        &self,
+        key: Key,
+        mut left: Duration,
+        mut check: impl FnMut() -> F,
+    ) -> Option<Result<(), String>> {
+        let mut running = Box::pin(check());
+        let mut may_repeat = true;
+        let mut was_frozen = false;
+        loop {
+            self.until(key, false).await;
+            let start = Instant::now();
+            tokio::select! {
+                biased;
+                () = self.until(key, true) => {
+                    left = left.saturating_sub(start.elapsed());
+                    was_frozen = true;
+                }
+                result = timeout(left, &mut running) => match result {
+                    // The freeze may be the cause: an engine refuses commands in a paused container.
+                    Ok(Err(_)) if was_frozen && std::mem::take(&mut may_repeat) => {
+                        running = Box::pin(check());
+                    }
+                    result => return result.ok(),
+                },
+            }
+        }
+    }
+}
+
+/// One freeze, from its first step to the thaw.
+struct Freeze {
+    shared: Arc<Shared>,
+    tasks: BTreeSet<Key>,
+    members: Members,
+    containers: Vec<Pausable>,
+    limit: Duration,
+}
+
+impl Freeze {
+    async fn run(
+        self,
+        ready: oneshot::Sender<()>,
+        released: oneshot::Receiver<()>,
+    ) -> Result<Duration, FreezeError> {
+        let shared = &*self.shared;
+        let _turn = shared.turn.lock().await;
+        if ready.is_closed() {
+            return Err(FreezeError::Interrupted);
+        }
+        let journal = Journal::create(&shared.dir)?;
+        let mut guard = match Guard::start(shared, &journal, self.limit).await {
+            Ok(guard) => guard,
+            Err(error) => {
+                journal.remove();
+                return Err(error.into());
+            }
+        };
+        shared.state.send_replace(State {
+            tasks: self.tasks.clone(),
+            is_interrupted: false,
+        });
+        let mut state = shared.state.subscribe();
+        let start = Instant::now();
+        let held = async {
+            self.stop_all(&journal).await?;
+            // If the caller is gone, `released` ends as well.
+            let _ = ready.send(());
+            tokio::select! {
+                _ = released => self.verify(&journal).await,
+                _ = async { state.wait_for(|state| state.is_interrupted).await.is_ok() } => {
+                    Err(FreezeError::Interrupted)
+                }
+                () = guard.exited() => Err(FreezeError::Interrupted),
+                () = sleep(self.limit.saturating_sub(start.elapsed())) => {
+                    Err(FreezeError::TimedOut(self.limit))
+                }
+            }
+        };
+        let held = held.await;
+        let is_resumed = journal.resume().await;
+        let duration = start.elapsed();
+        shared.state.send_replace(State::default());
+        if is_resumed {
+            journal.finish().await;
+        } else {
+            tracing::warn!("a frozen task could not be resumed; retrying");
+            journal.recover().await;
+        }
+        held.map(|()| duration)
+    }
+
+    async fn stop_all(&self, journal: &Journal) -> Result<(), FreezeError> {
+        for container in &self.containers {
+            // A container that somebody else has paused stays paused.
+            if container.is_running().await.map_err(FreezeError::Engine)? {
+                journal.append(&Step::Paused(container.address()))?;
+                if let Err(problem) = container.pause().await {
+                    let has_ended = container.is_running().await == Ok(false);
+                    has_ended
+                        .then_some(())
+                        .ok_or(FreezeError::Engine(problem))?;
+                }
+            }
+        }
+        let (members, journal) = (self.members.clone(), journal.clone());
+        let frozen = spawn_blocking(move || members.freeze(&journal));
+        frozen.await.map_err(io::Error::other)?
+    }
+
+    /// Checks that no process of the tasks has been started or resumed.
+    async fn verify(&self, journal: &Journal) -> Result<(), FreezeError> {
+        for container in &self.containers {
+            if container.is_running().await.map_err(FreezeError::Engine)? {
+                return Err(FreezeError::Interrupted);
+            }
+        }
+        let (members, journal) = (self.members.clone(), journal.clone());
+        let verified = spawn_blocking(move || members.are_frozen(&journal));
+        let verified = verified.await.map_err(io::Error::other)?;
+        verified.then_some(()).ok_or(FreezeError::Interrupted)
+    }
+}
