@@ -34,6 +34,7 @@ mod meant;
 mod nearest;
 mod node_page;
 mod nodes;
+mod offline;
 mod open;
 mod output;
 mod partitions;

@@ -47,6 +47,15 @@ fn spread(jobs: Vec<WantedJob>, nodes: &[NodeView]) -> Result<Vec<WantedJob>, Cl
                 "`{name}` is wanted on each node, and no node meets what it asks for"
             )));
         }
+        // Other jobs do not wait for the instances on offline nodes, unless there are no others.
+        let is_online = |host: &&String| {
+            let mut online = nodes.iter().filter(|node| node.state != NodeState::Dead);
+            online.any(|node| node.name == **host)
+        };
+        let none_online = !hosts.iter().any(|host| is_online(&host));
+        let awaited = hosts.iter().filter(|host| none_online || is_online(host));
+        let awaited = awaited.map(|host| format!("{}@{host}", one.name()));
+        names.insert(one.name().to_owned(), awaited.collect());
         let each = hosts.into_iter().map(|host| {
             let mut mine = one.clone();
             mine.each_node = false;
@@ -54,9 +63,6 @@ fn spread(jobs: Vec<WantedJob>, nodes: &[NodeView]) -> Result<Vec<WantedJob>, Cl
             mine.job.constraints.push(format!("name={host}"));
             mine
         });
-        let each: Vec<WantedJob> = each.collect();
-        let called = each.iter().map(|mine| mine.name().to_owned());
-        names.insert(one.name().to_owned(), called.collect());
         done.extend(each);
     }
     Ok(done)
@@ -64,19 +70,18 @@ fn spread(jobs: Vec<WantedJob>, nodes: &[NodeView]) -> Result<Vec<WantedJob>, Cl
 
 /// The names of the nodes that a job may ever run on. One that is away may come back.
 fn hosts(job: &JobRequest, nodes: &[NodeView]) -> BTreeSet<String> {
-    // Each was read before, with the job as a whole.
-    let asked: Vec<Constraint> = job
-        .constraints
-        .iter()
-        .filter_map(|constraint| constraint.parse().ok())
-        .collect();
-    let fits = |node: &&NodeView| {
-        node.state != NodeState::Left
-            && asked.iter().all(|asked| asked.met_by(&node.labels))
-            && (job.image.is_none() || node.containers.is_some())
-    };
-    let hosts = nodes.iter().filter(fits);
+    let members = nodes.iter().filter(|node| node.state != NodeState::Left);
+    let hosts = members.filter(|node| fits(job, node));
     hosts.map(|node| node.name.clone()).collect()
+}
+
+/// Whether a node meets a job's constraints, and can run its image if it has one.
+pub(super) fn fits(job: &JobRequest, node: &NodeView) -> bool {
+    // Each was read before, with the job as a whole.
+    let asked = job.constraints.iter();
+    let mut asked = asked.filter_map(|constraint| constraint.parse::<Constraint>().ok());
+    asked.all(|asked| asked.met_by(&node.labels))
+        && (job.image.is_none() || node.containers.is_some())
 }
 
 #[cfg(test)]
@@ -105,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn each_node_that_fits_gets_its_own_and_others_wait_for_all() {
+    fn each_node_that_fits_gets_its_own_and_others_wait_for_those_online() {
         let nodes = [
             node("a", NodeState::Alive, true),
             node("b", NodeState::Dead, true),
@@ -125,7 +130,7 @@ mod tests {
         assert_eq!(names, ["agent@a", "agent@b", "web"]);
         assert_eq!(done[1].job.constraints, ["name!=e", "name=b"]);
         let waits: Vec<&str> = done[2].after.iter().map(|one| one.name.as_str()).collect();
-        assert_eq!(waits, ["agent@a", "agent@b"]);
+        assert_eq!(waits, ["agent@a"]);
         agent.job.constraints = vec!["name=z".into()];
         let error = spread(vec![agent], &nodes).unwrap_err().to_string();
         assert!(error.contains("agent"), "{error}");

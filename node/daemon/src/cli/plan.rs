@@ -20,6 +20,8 @@ use crate::http::{request_from_spec, spec_from_request};
 
 /// The exit code that tells of changes.
 const CHANGES: u8 = 2;
+/// The name under which a service's missing replicas are reported as a difference.
+const REPLICAS: &str = "replicas";
 
 /// Show what `apply` would do
 ///
@@ -57,6 +59,8 @@ pub(super) enum Action {
 pub(super) enum How {
     /// It gets more or fewer tasks; the others are left alone.
     Scaled,
+    /// Its stopped replicas are started again; the others are left alone.
+    Restored,
     /// New tasks take the place of the old ones, one after the other.
     Updated,
     /// It is stopped, and submitted anew when it has ended.
@@ -70,6 +74,7 @@ impl How {
             |job: &JobRequest| job.restart == Some(RestartPolicy::Always) && job.schedule.is_none();
         match is_service(before) && is_service(after) {
             true if fields == ["count"] => Self::Scaled,
+            true if fields == [REPLICAS] => Self::Restored,
             true => Self::Updated,
             false => Self::Replaced,
         }
@@ -78,6 +83,7 @@ impl How {
     const fn words(self) -> &'static str {
         match self {
             Self::Scaled => "the others run on",
+            Self::Restored => "missing ones are started again",
             Self::Updated => "replaced task by task",
             Self::Replaced => "stopped, then started anew",
         }
@@ -172,7 +178,9 @@ impl Plan {
             }
         }
         let jobs = images::with_newer_ids(client, &wanted.jobs, &there).await?;
-        Ok(Self::of(&jobs, &wanted.off, &there, prune))
+        let mut plan = Self::of(&jobs, &wanted.off, &there, prune);
+        super::offline::skip_updates(client, &jobs, &there, &mut plan.steps).await?;
+        Ok(plan)
     }
 
     /// `off` are those of which none is to run.
@@ -294,13 +302,24 @@ fn is_done(job: &JobSummary) -> bool {
     job.state == JobState::Finished && job.succeeded == job.count
 }
 
+/// Whether a service has tasks that ended for good. During an update, the update decides about them.
+fn lacks_replicas(job: &JobDetail) -> bool {
+    let is_service = job.spec.restart == Some(RestartPolicy::Always) && job.spec.schedule.is_none();
+    let job = &job.summary;
+    let ended = job.succeeded + job.failed + job.stopped;
+    is_service && runs(job) && replaces(job).is_none() && ended > 0
+}
+
 /// What is to be done about a wanted job, of which these are there, the newest first.
 fn step(wanted: &WantedJob, there: &[&JobDetail]) -> Step {
     let mut running = there.iter().filter(|job| runs(&job.summary));
     // What ended well counts if it is the last word.
     let done = there.first().filter(|job| is_done(&job.summary));
     let current = running.next().or(done);
-    let fields = current.map(|job| differences(&job.spec, &wanted.job));
+    let fields = current.map(|job| match differences(&job.spec, &wanted.job) {
+        fields if fields.is_empty() && lacks_replicas(job) => vec![REPLICAS.to_owned()],
+        fields => fields,
+    });
     let action = match (current, &fields) {
         (Some(_), Some(fields)) if fields.is_empty() => Action::Unchanged,
         (Some(job), _) if runs(&job.summary) => Action::Changed,
@@ -467,6 +486,28 @@ mod tests {
         assert_eq!(actions(&plan(&[other])), [Action::New]);
         let stopped = there("2", &job, JobState::Stopped);
         assert_eq!(actions(&plan(&[stopped, done])), [Action::New]);
+    }
+
+    #[test]
+    fn a_service_with_a_stopped_replica_is_restored() {
+        let mut job = wanted("web", "web");
+        job.job.restart = Some(RestartPolicy::Always);
+        let mut found = there("1", &job, JobState::Active);
+        let summary = &mut found.summary;
+        (summary.failed, summary.stopped, summary.update) = (0, 0, None);
+        let plan = |found: &JobDetail| {
+            Plan::of(
+                std::slice::from_ref(&job),
+                &[],
+                std::slice::from_ref(found),
+                false,
+            )
+        };
+        assert!(!plan(&found).changes);
+        found.summary.stopped = 1;
+        let plan = plan(&found);
+        assert!(plan.changes && plan.table(PLAIN).contains("missing"));
+        assert_eq!(plan.steps[0].how, Some(How::Restored));
     }
 
     #[test]

@@ -170,7 +170,8 @@ impl Rollout<'_> {
         };
         let refused = match how {
             How::Replaced => return Ok(None),
-            How::Scaled => match self.client.scale_job(job, wanted.job.count).await {
+            How::Scaled | How::Restored => match self.client.scale_job(job, wanted.job.count).await
+            {
                 Ok(_) => return Ok(Some(done(job, None))),
                 Err(refused) => refused,
             },
