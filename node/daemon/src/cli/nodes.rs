@@ -28,8 +28,8 @@ pub(super) struct NodesArgs {
 pub(super) struct DrainArgs {
     /// The node's name or the beginning of its id
     node: String,
-    /// Tasks that still run there after this time are given up and run elsewhere
-    /// [default: they end by themselves]
+    /// Move the replicas of services now, as an update does, and evict the tasks that remain after this time
+    /// [default: nothing is moved]
     #[arg(long, value_name = "TIME", value_parser = values::duration)]
     deadline: Option<Duration>,
     /// Print JSON

@@ -10,7 +10,8 @@ use super::{meant, output};
 
 /// Stop a job's tasks, or one task
 ///
-/// Tasks that run get SIGTERM, then SIGKILL after the job's grace; those that wait never start.
+/// Tasks that run get SIGTERM, then SIGKILL after the job's grace; those that wait never start. A stopped
+/// task of a service is replaced; use `scale` to run fewer replicas.
 #[derive(Args, Debug)]
 pub(super) struct StopArgs {
     /// The job, by its name or its id, or one of its tasks (JOB.INDEX)

@@ -57,7 +57,9 @@ pub(super) async fn until_left(
         }
         asked = true;
         faults.leave();
-        tracing::info!("leaving: this node's tasks are handed back; once more to end at once");
+        tracing::info!(
+            "leaving: services move to other nodes, and other tasks are stopped; signal again to exit at once"
+        );
         let leave = handle.clone();
         tokio::spawn(async move { leave.command(Command::Leave).await });
     }

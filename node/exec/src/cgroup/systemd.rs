@@ -47,6 +47,9 @@ pub(crate) fn in_scope(tag: &str, program: &Path) -> Option<Command> {
         private.exists().then(|| command.arg("--user"))?;
     } else if let Some(slice) = slice_of_service(place) {
         command.arg(format!("--slice={slice}"));
+        // Units stop in reverse order: at shutdown, systemd must not signal the tasks while the daemon is moving them.
+        let service = place.own.file_name().unwrap_or_default().to_string_lossy();
+        command.arg(format!("--property=Before={service}"));
     }
     // What becomes of this process's link to its file must not be what asks for the scope.
     let own = Path::new("/proc/self/exe");

@@ -51,7 +51,7 @@ const LEFT_OUT: [(&str, &str); 29] = [
     ("PriorityClass", "all jobs are alike"),
     (
         "PodDisruptionBudget",
-        "a drain moves one task after the other",
+        "`drain --deadline` moves replicas by the update strategy, and evicts the rest at the deadline",
     ),
     ("HorizontalPodAutoscaler", "`replicas` says how many run"),
     ("ResourceQuota", "nodes have their capacity"),
