@@ -179,3 +179,85 @@ async fn a_drain_with_a_deadline_moves_what_still_runs() {
     world.over(0, &job).await;
     world.end().await;
 }
+
+#[tokio::test]
+#[ignore = "waits for a task that needs 15 seconds to stop"]
+async fn a_shutdown_honours_a_long_grace() {
+    let world = World::of(1).await;
+    let (up, done) = (world.root().join("up"), world.root().join("done"));
+    let script = format!(
+        "trap 'sleep 15; touch {}; exit' TERM; touch {}; while :; do sleep 0.1; done",
+        done.display(),
+        up.display()
+    );
+    world
+        .submit(0, &["--grace", "60s", "--", "sh", "-c", &script])
+        .await;
+    until("the task has set its trap", SOON, async || {
+        up.exists().then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    world.member(0).signal(rustix::process::Signal::TERM);
+    until("the task has finished its work", SOON * 2, async || {
+        done.exists().then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_task_on_a_dead_node_is_not_shown_as_running() {
+    let mut world = World::of(2).await;
+    let start = async |name, how: [&str; 2]| {
+        let job = [
+            "--name",
+            name,
+            "--restart",
+            "always",
+            "--constraint",
+            "name!=node-0",
+        ];
+        world
+            .submit(0, &[&job[..], &how, &["--", "sleep", "600"]].concat())
+            .await;
+        world
+            .job_when(0, name, |job| job.summary.running == 1)
+            .await;
+    };
+    start("db", ["--volume", "data"]).await;
+    start("patient", ["--replace-after", "1h"]).await;
+    until("the volume's home is known", SOON, async || {
+        let known = world.cli(0, &["volume", "ls"]).await.ok();
+        known.contains("data").then_some(()).ok_or(known)
+    })
+    .await;
+    world.fleet.kill(1, true);
+    for (name, reason) in [("db", "volume data"), ("patient", "60 min")] {
+        let job = world
+            .job_when(0, name, |job| job.summary.running == 0)
+            .await;
+        assert_eq!(
+            (job.summary.pending, job.tasks[0].state),
+            (1, TaskState::Pending)
+        );
+        let why = world.cli(0, &["why", name]).await.ok();
+        assert!(why.contains("node-1") && why.contains(reason), "{why}");
+    }
+
+    // A changed service that needs the dead node does not hold up the rest of the file.
+    let file = world.root().join("jobs.toml");
+    for seconds in [600, 700] {
+        let job = |name: &str, node: &str| {
+            format!(
+                "[[job]]\nname = '{name}'\nrestart = 'always'\nconstraints = ['name={node}']\n\
+                 command = ['sleep', '{seconds}']\nupdate = {{ watch = '0s' }}\n"
+            )
+        };
+        std::fs::write(&file, job("away", "node-1") + &job("here", "node-0")).unwrap();
+        let apply = ["apply", "-p", "home", "-f", file.to_str().unwrap()];
+        let said = world.cli(0, &apply).await;
+        assert!(said.err.contains("waits for node-1"), "{}", said.err);
+        said.ok();
+    }
+    world.end().await;
+}

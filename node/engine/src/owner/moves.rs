@@ -122,7 +122,7 @@ impl Moves {
 
 /// A job's update settings. Without any, a task that is not checked and takes no connections is not watched.
 fn settings(spec: &JobSpec) -> Update {
-    let is_watched = takes_connections(spec) || spec.ready.is_some() || spec.health.is_some();
+    let is_watched = takes_connections(spec) || spec.health.is_some();
     match spec.update.as_deref() {
         Some(update) => update.clone(),
         None if is_watched => Update::default(),

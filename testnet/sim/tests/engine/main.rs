@@ -13,6 +13,7 @@ mod failing;
 mod islands;
 mod jobs;
 mod learned;
+mod maintenance;
 mod model;
 mod owners;
 mod ports;

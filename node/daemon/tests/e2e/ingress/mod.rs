@@ -3,6 +3,7 @@
 
 mod authority;
 mod certificates;
+mod reboots;
 mod routing;
 mod task;
 mod visitor;

@@ -11,6 +11,8 @@ use tokio::net::TcpListener;
 
 /// Names the variable with the port.
 pub(super) const PORT: &str = "INGRESS_TEST_PORT";
+/// A path whose requests take 0.3 seconds.
+pub(super) const SLOW: &str = "/slow";
 
 /// Who answers, and what a visitor's request looked like here: one line for each header.
 async fn answer(mut request: Request) -> Response {
@@ -26,6 +28,9 @@ async fn answer(mut request: Request) -> Response {
         });
         let head = [(CONNECTION, "upgrade"), (UPGRADE, "shout")];
         return (StatusCode::SWITCHING_PROTOCOLS, head).into_response();
+    }
+    if request.uri().path() == SLOW {
+        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
     }
     let node = std::env::var("STARLING_NODE").unwrap_or_default();
     let mut text = format!("{node} {}\n", request.uri());
