@@ -519,6 +519,19 @@ pub enum JobMessage {
         #[serde(rename = "t")]
         term: u32,
     },
+    /// The home hands these volumes over: promote exactly these copies.
+    #[serde(rename = "vg")]
+    GiveVolumes(Vec<VolumeCopy>),
+    /// The home refuses tasks that use this volume.
+    #[serde(rename = "vu")]
+    VolumeUnavailable {
+        /// The volume's name.
+        #[serde(rename = "v")]
+        volume: String,
+        /// The reason, for users.
+        #[serde(rename = "r")]
+        reason: String,
+    },
     /// These, the best first.
     #[serde(rename = "e")]
     Places {

@@ -15,7 +15,7 @@ pub const MAX_NAME: usize = 255;
 const MAX_VOLUMES: usize = 64;
 
 /// Whether this may be the name of a volume.
-pub(crate) fn is_name(text: &str) -> bool {
+pub fn is_name(text: &str) -> bool {
     let word = |c: char| c.is_ascii_alphanumeric();
     (2..=MAX_NAME).contains(&text.len())
         && text.starts_with(word)

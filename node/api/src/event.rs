@@ -94,6 +94,14 @@ kinds! {
     VolumeMoved = "volume-moved",
     /// A volume could not be copied, or its copy not take its place.
     VolumeNotCopied = "volume-not-copied",
+    /// A volume has had writes without a copy for too long.
+    VolumeCopyOverdue = "volume-copy-overdue",
+    /// The home of a volume has lost its data.
+    VolumeDataLost = "volume-data-lost",
+    /// The home of a volume has its data again, or has restored a copy.
+    VolumeRestored = "volume-restored",
+    /// A former home has renamed its stale data.
+    VolumeSetAside = "volume-set-aside",
     /// A job was told to stop.
     JobStopped = "job-stopped",
     /// A node became a member.

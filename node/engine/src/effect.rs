@@ -118,6 +118,7 @@ pub enum Effect {
     },
     /// Copy the data of a volume of this node to others, each of which keeps it as content. Comes back as
     /// [`VolumeEvent::Copied`](crate::VolumeEvent::Copied) for each.
+    #[deprecated = "never emitted: see `VolumeEffect::Copy`"]
     CopyVolume {
         /// Which volume.
         volume: String,
@@ -128,6 +129,7 @@ pub enum Effect {
     },
     /// Put a copy that this node has where its tasks find the volume. Comes back as
     /// [`VolumeEvent::Unpacked`](crate::VolumeEvent::Unpacked).
+    #[deprecated = "never emitted: see `VolumeEffect::Unpack`"]
     UnpackVolume {
         /// Which volume.
         volume: String,
@@ -136,6 +138,8 @@ pub enum Effect {
         /// The volume that what was there before is kept as.
         aside: String,
     },
+    /// Do something with the data of volumes.
+    Volume(VolumeEffect),
     /// The ends of these placements are on record: the executor may forget them.
     Forget(Vec<(TaskId, Epoch)>),
     /// Answer a command.
@@ -152,6 +156,56 @@ pub enum Effect {
     Event(Event),
     /// This node has left: the driver may end.
     Left,
+}
+
+/// An operation on the data of volumes. Each is answered by [`VolumeEvent`](crate::VolumeEvent)s.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum VolumeEffect {
+    /// Look at a volume on disk, and give it an identity if it has none. Answered by `Checked`.
+    Check {
+        /// The volume's name.
+        volume: String,
+        /// Whether the container engine's volume is meant, or the folder for processes.
+        in_engine: bool,
+    },
+    /// Capture these volumes at one point in time, and send them to other nodes. Answered by `Captured`, and then by
+    /// `Copied` for each volume and node, also after a failure.
+    Copy {
+        /// The volumes of one group.
+        volumes: Vec<String>,
+        /// The nodes that are to store the copy.
+        to: Vec<NodeId>,
+        /// Commands to run first.
+        before: Vec<Inside>,
+    },
+    /// Abort the copy that includes this volume. Its answers still follow.
+    CancelCopy {
+        /// The volume's name.
+        volume: String,
+    },
+    /// Put all these copies where tasks find the volumes, or none of them. Missing content is fetched from other
+    /// nodes. Answered by one `Unpacked`, which names the first volume.
+    Unpack(Vec<Unpack>),
+    /// Free a volume's name. Answered by `Cleared`.
+    Clear {
+        /// The volume's name.
+        volume: String,
+        /// The name under which its data is kept; none deletes the data.
+        aside: Option<String>,
+    },
+}
+
+/// A copy that is to become a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Unpack {
+    /// The volume's name.
+    pub volume: String,
+    /// The content of the copy.
+    pub parts: Vec<VolumePart>,
+    /// The name under which existing data is kept.
+    pub aside: String,
 }
 
 /// A command that runs inside a task.
@@ -258,6 +312,14 @@ pub enum CommandError {
         /// Why not.
         problem: String,
     },
+    /// A volume cannot be promoted or adopted.
+    #[error("volume {volume} is unchanged: {problem}")]
+    Volume {
+        /// The volume.
+        volume: String,
+        /// The cause.
+        problem: String,
+    },
     /// The node is leaving the cluster.
     #[error("this node is leaving the cluster; ask another one")]
     Leaving,
@@ -301,6 +363,14 @@ pub enum EventKind {
     VolumeMoved,
     /// A volume could not be copied, or its copy not take its place.
     VolumeNotCopied,
+    /// A volume has had writes without a copy for too long.
+    VolumeCopyOverdue,
+    /// The home of a volume has lost its data.
+    VolumeDataLost,
+    /// The home of a volume has its data again, or has restored a copy.
+    VolumeRestored,
+    /// A former home has renamed its stale data.
+    VolumeSetAside,
     /// A node joined, or came back.
     NodeAlive,
     /// A node may be gone.

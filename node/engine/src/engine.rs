@@ -4,7 +4,11 @@
 mod learn;
 mod messages;
 mod replicas;
+mod volume_checks;
 mod volume_copies;
+mod volume_moves;
+mod volume_promotion;
+mod volume_status;
 mod volumes;
 
 use std::collections::VecDeque;
@@ -29,6 +33,7 @@ use crate::owner::{Owner, PartitionRecord};
 use crate::saved::{self, Saved, SavedError};
 use crate::scout::Group;
 use crate::volumes::Volumes;
+pub use volume_status::VolumeStatus;
 
 /// One node's state and rules. See the crate's documentation for the contract with its driver.
 pub struct Engine {
@@ -121,6 +126,7 @@ impl Engine {
         owner.restore(read.jobs, &mut ctx);
         owner.restore_grants(read.grants, &mut ctx);
         host.learn_specs(&owner.jobs);
+        saved.read_local_volumes(&mut engine.volumes)?;
         engine.restore_volumes(read.volumes, read.copies, now, fx);
         engine.load_changed(now, fx);
         Ok(engine)
@@ -162,6 +168,10 @@ impl Engine {
             Input::Task(event) => {
                 let started = match &event {
                     TaskEvent::Started { task, .. } => Some(*task),
+                    TaskEvent::Ended { task, .. } => {
+                        self.note_volume_task_end(*task, now);
+                        None
+                    }
                     _ => None,
                 };
                 let (_, host, mut ctx) = self.split(now, fx);
@@ -192,7 +202,7 @@ impl Engine {
         if self.gossip.next_deadline().is_some_and(|at| at <= now) {
             self.gossiping(now, fx, |g, out| g.tick(now, out));
         }
-        self.mind_copies(now, fx);
+        self.mind_volumes(now, fx);
         let due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         let idle =
             !self.touched && !self.gossip.has_changed_cells() && self.volumes.uncompared.is_empty();
@@ -239,7 +249,7 @@ impl Engine {
             self.gossip.next_deadline(),
             self.owner.next_deadline(),
             self.host.next_deadline(),
-            self.volumes.copies.next,
+            self.volumes.next,
         ]
         .into_iter()
         .flatten()
@@ -370,6 +380,7 @@ impl Engine {
             Command::Scale { job, count } => owner.scale(job, count, &mut ctx),
             Command::Drain { on, deadline } => {
                 host.drain(on, deadline, &mut ctx);
+                self.drain_volumes(on, deadline.is_some(), now, fx);
                 Ok(Reply::Done)
             }
             Command::ForgetVolume(name) => {
@@ -379,6 +390,14 @@ impl Engine {
             Command::CopyVolume { volume, to } => self.copy_volume(&volume, to, now, fx),
             Command::GiveVolume { volume, to } => self.give_volume(&volume, to, now, fx),
             Command::ReserveVolume { volume, span } => self.reserve_volume(volume, span, now),
+            Command::VacateVolume { volume, span } => self.vacate_volume(volume, span, now, fx),
+            Command::AdoptVolume(volume) => self.adopt_volume(&volume, now, fx),
+            Command::PromoteVolume { volume, older } => {
+                match self.promote_volume(request, volume, older, now) {
+                    Ok(()) => return,
+                    Err(error) => Err(error),
+                }
+            }
             Command::Leave => {
                 host.leave(&mut ctx);
                 Ok(Reply::Done)
@@ -403,12 +422,16 @@ impl Engine {
         if !self.unlinked.is_empty() {
             self.dial_unlinked(now, fx);
         }
+        if self.host.take_new_delayed_starts() {
+            self.volumes.next = Some(now);
+        }
         if !self.host.is_leaving() {
             return;
         }
+        let is_copied = !self.final_copies_pending(now);
         let (owner, host, ctx) = self.split(now, fx);
         let told = owner.has_told(&ctx);
-        if host.has_left(told, now) {
+        if host.has_left(told && is_copied, now) {
             self.gossiping(now, fx, |g, out| g.leave(now, out));
             fx.now.push(Effect::Left);
         }

@@ -48,6 +48,8 @@ use ports::Ports;
 use progress::Work;
 use routing::HeldJob;
 pub use routing::HostedJob;
+use volumes::DelayedStarts;
+pub(crate) use volumes::VolumeUsers;
 use waitlist::Waitlist;
 
 pub(crate) use load::IO;
@@ -119,6 +121,7 @@ pub(crate) struct Host {
     /// When those run again unless an owner is there.
     cold_start: Option<Time>,
     leases: Leases,
+    delayed: DelayedStarts,
     /// When the time of running tasks is up.
     timeouts: BTreeSet<(Time, TaskId, Epoch)>,
     slowdown: SlowdownLimits,

@@ -162,7 +162,7 @@ pub enum TaskEvent {
 /// What became of the data of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeEvent {
-    /// The answer to [`Effect::CopyVolume`](crate::Effect::CopyVolume), for each node.
+    /// The answer to [`VolumeEffect::Copy`](crate::VolumeEffect::Copy), for each volume and node.
     Copied {
         /// Which volume.
         volume: String,
@@ -171,13 +171,68 @@ pub enum VolumeEvent {
         /// What that node has now, or why it has nothing.
         copied: Result<Vec<VolumePart>, String>,
     },
-    /// The answer to [`Effect::UnpackVolume`](crate::Effect::UnpackVolume).
+    /// The answer to [`VolumeEffect::Unpack`](crate::VolumeEffect::Unpack).
     Unpacked {
         /// Which volume.
         volume: String,
         /// Why it is not there, if it is not.
         problem: Option<String>,
     },
+    /// The answer to [`VolumeEffect::Check`](crate::VolumeEffect::Check).
+    Checked(VolumeCheck),
+    /// The volumes of a copy have been read, or that has failed. Both forms of each were checked afterwards.
+    Captured(Vec<VolumeCheck>),
+    /// The answer to [`VolumeEffect::Clear`](crate::VolumeEffect::Clear).
+    Cleared {
+        /// Which volume.
+        volume: String,
+        /// The names under which data was kept, or the error.
+        result: Result<Vec<String>, String>,
+    },
+}
+
+/// The result of looking at a volume on disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct VolumeCheck {
+    /// The volume's name.
+    pub volume: String,
+    /// Whether this is about the container engine's volume, or the folder for processes.
+    pub in_engine: bool,
+    /// What is there; none if the volume does not exist. An error if that cannot be determined.
+    pub found: Result<Option<VolumeContent>, String>,
+}
+
+impl VolumeCheck {
+    /// A result.
+    pub const fn new(
+        volume: String,
+        in_engine: bool,
+        found: Result<Option<VolumeContent>, String>,
+    ) -> Self {
+        Self {
+            volume,
+            in_engine,
+            found,
+        }
+    }
+}
+
+/// A volume that exists on disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct VolumeContent {
+    /// A random number that stays with the directory; none if the file system cannot store one.
+    pub identity: Option<u64>,
+    /// Whether it is known to have no files.
+    pub is_empty: bool,
+}
+
+impl VolumeContent {
+    /// A volume with this identity.
+    pub const fn new(identity: Option<u64>, is_empty: bool) -> Self {
+        Self { identity, is_empty }
+    }
 }
 
 /// A placement that the executor held when the daemon came up.
@@ -246,6 +301,22 @@ pub enum Command {
         /// For how long at most.
         span: Option<Duration>,
     },
+    /// Reserve a volume of this node as [`Command::ReserveVolume`] does, and stop the tasks that use it.
+    VacateVolume {
+        /// Its name.
+        volume: String,
+        /// Maximum duration of the reservation.
+        span: Duration,
+    },
+    /// Unpack a copy of a volume and of its group on this node, which becomes their home. Answered when that is done.
+    PromoteVolume {
+        /// Its name.
+        volume: String,
+        /// Use the previous generation that this node has, instead of the newest copy.
+        older: bool,
+    },
+    /// Declare the data that this node has under this name to be the volume. The node becomes its home.
+    AdoptVolume(String),
     /// Move every task off, say farewell and come to an end.
     Leave,
 }

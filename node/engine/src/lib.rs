@@ -30,16 +30,22 @@ pub mod schedule;
 mod scout;
 mod versions;
 mod volume_copies;
+mod volume_data;
+mod volume_groups;
 mod volumes;
 
 pub use commit::{GroupCommit, Settled, Transaction};
 pub use config::Config;
 pub use counters::Counters;
-pub use effect::{CommandError, Effect, Effects, Event, EventKind, Inside, NearMiss, Reply, Save};
-pub use engine::Engine;
+pub use effect::{
+    CommandError, Effect, Effects, Event, EventKind, Inside, NearMiss, Reply, Save, Unpack,
+    VolumeEffect,
+};
+pub use engine::{Engine, VolumeStatus};
 pub use host::{CpuUse, HeldView, HostedJob};
 pub use input::{
-    Command, CpuTime, HeldTask, HostSample, Input, RequestId, Target, TaskEvent, VolumeEvent,
+    Command, CpuTime, HeldTask, HostSample, Input, RequestId, Target, TaskEvent, VolumeCheck,
+    VolumeContent, VolumeEvent,
 };
 pub use job::{Counts, Job, JobState, MAX_PAST, Offer, Past, SearchLog, Task, TaskState};
 pub use owner::{Duplicate, MAX_CUTS, MAX_NAMED, PartitionRecord, Predictions};

@@ -6,6 +6,7 @@
 //! do not know.
 
 mod origin;
+pub(crate) mod volumes;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

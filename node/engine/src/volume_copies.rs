@@ -2,11 +2,19 @@
 //! the whole table, as they do of homes: a copy is needed when its home is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use starling_wire::{JobId, NodeId, StaticHash, Time, VolumeCopy, VolumeHome, codec};
+use serde::{Deserialize, Serialize};
+use starling_wire::{NodeId, StaticHash, Time, VolumeCopy, VolumeHome, VolumePart, codec};
+
+use crate::effect::Save;
+use crate::input::RequestId;
+use crate::saved::volumes as rows;
 
 /// The most copies that are known.
 const MAX_KNOWN: usize = 16_384;
+/// How long an older generation outlasts its newer one, which is briefly unknown after a change of home.
+const ORPHAN_KEPT: Duration = Duration::from_secs(60);
 
 /// What is known of copies.
 #[derive(Debug, Default)]
@@ -14,49 +22,218 @@ pub(crate) struct VolumeCopies {
     known: BTreeMap<(String, NodeId), VolumeCopy>,
     /// Those that do not count any more, and are on disk.
     dropped: Vec<(String, NodeId)>,
-    /// Jobs with placements here that have volumes copied.
-    pub(crate) users: BTreeSet<JobId>,
-    /// Volumes that are being copied from here.
-    pub(crate) sending: BTreeMap<String, Sending>,
-    /// Volumes that could not be copied lately, and when that is tried again.
-    pub(crate) not_before: BTreeMap<String, Time>,
-    /// Copies here that are about to take the place of their volumes.
-    pub(crate) taking: BTreeMap<String, Taking>,
-    /// Those that could not lately, and when that is tried again.
-    pub(crate) not_taken: BTreeMap<String, Time>,
-    /// Homes that are out of sight, and since when.
+    /// The previous generation of this node's copies, by volume. Only this node knows them.
+    pub(crate) older: BTreeMap<String, Older>,
+    pub(crate) sending: Vec<Sending>,
+    last_taken: Time,
+    pub(crate) handovers: Vec<Handover>,
+    pub(crate) promotions: Vec<Promotion>,
+    /// Volumes whose promotion has failed, and when it may be retried.
+    pub(crate) failed: BTreeMap<String, Time>,
+    /// How many groups were promoted here because their home was lost.
+    pub(crate) failovers: u64,
+    /// Homes that are unreachable, and since when.
     pub(crate) away: BTreeMap<NodeId, Time>,
-    /// When copies are next looked after.
-    pub(crate) next: Option<Time>,
-    /// When what is known was last compared with another node's.
+    /// When the table was last compared with another node's.
     pub(crate) compared: Option<Time>,
 }
 
-/// A volume on its way.
-#[derive(Debug)]
-pub(crate) struct Sending {
-    /// The term of its home.
-    pub(crate) term: u32,
-    /// When that began, by the date.
-    pub(crate) taken: Time,
-    /// Who gets it.
-    pub(crate) to: BTreeSet<NodeId>,
-    /// Those of whom it is not known yet whether they have it.
-    pub(crate) open: BTreeSet<NodeId>,
-    /// Whether other copies are given up when all have it.
-    pub(crate) alone: bool,
+/// The previous generation of a copy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Older {
+    #[serde(rename = "c")]
+    pub(crate) copy: VolumeCopy,
+    /// The `taken` of the copy that it precedes. This tells it from the copy of a deleted volume of the same name.
+    #[serde(rename = "n")]
+    newer: Time,
+    #[serde(skip)]
+    expires: Option<Time>,
 }
 
-/// A copy that is unpacked.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Taking {
-    /// The term of the home whose place it takes.
-    pub(crate) term: u32,
-    /// Whether that home gives the volume away; else it is lost.
-    pub(crate) is_given: bool,
+/// A copy of a group, in progress.
+#[derive(Debug)]
+pub(crate) struct Sending {
+    /// The volumes, and the terms of their home.
+    pub(crate) terms: BTreeMap<String, u32>,
+    /// Its start as a date, and in the engine's time.
+    pub(crate) taken: Time,
+    pub(crate) begun: Time,
+    pub(crate) to: BTreeSet<NodeId>,
+    /// The targets that have not answered for all volumes, with their answers so far.
+    pub(crate) open: BTreeMap<NodeId, BTreeMap<String, Result<Vec<VolumePart>, String>>>,
+    /// Whether the copies on other nodes are removed when all targets have this one.
+    pub(crate) replaces_others: bool,
+    /// No task has used the volumes since it began.
+    pub(crate) is_final: bool,
+    pub(crate) is_captured: bool,
+    /// Why its result is discarded.
+    pub(crate) cancelled: Option<String>,
+    pub(crate) has_failed: bool,
+}
+
+impl Sending {
+    pub(crate) const fn is_capturing(&self) -> bool {
+        !self.is_captured && self.cancelled.is_none()
+    }
+
+    /// Takes a target's answer for one volume. After its last answer, returns its copies or the first error.
+    pub(crate) fn answer(
+        &mut self,
+        volume: &str,
+        (node, host): (NodeId, &str),
+        copied: Result<Vec<VolumePart>, String>,
+    ) -> Option<Result<Vec<VolumeCopy>, String>> {
+        let answers = self.open.get_mut(&node)?;
+        answers.insert(volume.to_owned(), copied);
+        if answers.len() < self.terms.len() {
+            return None;
+        }
+        let answers = self.open.remove(&node)?.into_iter();
+        let copies = answers
+            .zip(self.terms.values())
+            .map(|((volume, parts), term)| {
+                Ok(VolumeCopy {
+                    volume,
+                    term: *term,
+                    node,
+                    host: host.to_owned(),
+                    taken: self.taken,
+                    parts: parts?,
+                })
+            });
+        let result = self.cancelled.clone().map_or_else(|| copies.collect(), Err);
+        self.has_failed |= result.is_err();
+        Some(result)
+    }
+}
+
+/// A group that this node hands over to another.
+#[derive(Debug)]
+pub(crate) struct Handover {
+    pub(crate) volumes: Vec<String>,
+    pub(crate) to: NodeId,
+    /// When the request is sent next.
+    pub(crate) next: Time,
+}
+
+/// Why copies are promoted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    HomeLost,
+    Given,
+    /// This node is the home, and has lost the data.
+    DataLost,
+    Requested(RequestId),
+}
+
+/// Copies that are to become the volumes on this node.
+#[derive(Debug)]
+pub(crate) struct Promotion {
+    /// Never empty. Their terms are those of the homes that they replace.
+    pub(crate) copies: Vec<VolumeCopy>,
+    pub(crate) cause: Cause,
+    /// Whether the data of each volume was invalid before unpacking began; none until then.
+    pub(crate) was_invalid: Option<Vec<bool>>,
+}
+
+impl Promotion {
+    pub(crate) const fn new(copies: Vec<VolumeCopy>, cause: Cause) -> Self {
+        Self {
+            copies,
+            cause,
+            was_invalid: None,
+        }
+    }
+
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = &str> {
+        self.copies.iter().map(|copy| &*copy.volume)
+    }
 }
 
 impl VolumeCopies {
+    pub(crate) fn sending(&self, volume: &str) -> Option<&Sending> {
+        self.sending.iter().find(|s| s.terms.contains_key(volume))
+    }
+
+    pub(crate) fn sending_mut(&mut self, volume: &str) -> Option<&mut Sending> {
+        self.sending
+            .iter_mut()
+            .find(|s| s.terms.contains_key(volume))
+    }
+
+    pub(crate) fn promotion(&self, volume: &str) -> Option<&Promotion> {
+        let mut all = self.promotions.iter();
+        all.find(|promotion| promotion.volumes().any(|name| name == volume))
+    }
+
+    /// Whether a volume is being copied or handed over.
+    pub(crate) fn is_busy(&self, volume: &str) -> bool {
+        let mut moving = self.handovers.iter().flat_map(|handover| &handover.volumes);
+        self.sending(volume).is_some() || moving.any(|name| name == volume)
+    }
+
+    pub(crate) fn has_failed(&self, volume: &str, now: Time) -> bool {
+        self.failed.get(volume).is_some_and(|retry| *retry > now)
+    }
+
+    /// The time of a new copy of these volumes. It differs from that of every other group of this node, and is later
+    /// than their existing copies even if the clock was set back.
+    pub(crate) fn next_taken(&mut self, volumes: &[String], date: Time) -> Time {
+        let known = volumes.iter().flat_map(|name| self.of(name));
+        let last = known.map(|copy| copy.taken).max().unwrap_or_default();
+        let step = Duration::from_micros(1);
+        // A future time in one volume's table must not spread to other groups.
+        self.last_taken = date.max(self.last_taken + step);
+        self.last_taken.max(last + step)
+    }
+
+    /// The previous generation of this node's copy of a volume.
+    pub(crate) fn older_at(&self, volume: &str, me: NodeId) -> Option<&VolumeCopy> {
+        let (older, newer) = (self.older.get(volume)?, self.at(volume, me)?);
+        (newer.is_kept() && newer.taken == older.newer).then_some(&older.copy)
+    }
+
+    /// Keeps copies of this node that have just been replaced as the previous generation. A group whose content is
+    /// unchanged keeps the previous generation that it has.
+    pub(crate) fn keep_older(&mut self, replaced: &[VolumeCopy], saves: &mut Vec<Save>) {
+        let pairs = replaced.iter().filter(|old| old.is_kept());
+        let pairs = pairs.filter_map(|old| Some((old, self.at(&old.volume, old.node)?.clone())));
+        let pairs: Vec<_> = pairs.collect();
+        for (old, new) in pairs
+            .iter()
+            .filter(|(old, new)| old.taken != new.taken || !new.is_kept())
+        {
+            let mut group = pairs.iter().filter(|(_, other)| other.taken == new.taken);
+            let has_changed = group.any(|(old, new)| old.parts != new.parts);
+            let before = self.older.remove(&old.volume);
+            let before = before.filter(|older| older.newer == old.taken && !has_changed);
+            let older = new.is_kept().then(|| Older {
+                copy: before.map_or_else(|| (*old).clone(), |older| older.copy),
+                newer: new.taken,
+                expires: None,
+            });
+            saves.push(rows::save_older(&old.volume, older.as_ref()));
+            self.older
+                .extend(older.map(|older| (old.volume.clone(), older)));
+        }
+    }
+
+    /// Forgets old failures, and older generations whose newer one is gone.
+    pub(crate) fn expire(&mut self, me: NodeId, now: Time, saves: &mut Vec<Save>) {
+        self.failed.retain(|_, retry| *retry > now);
+        for name in self.older.keys().cloned().collect::<Vec<_>>() {
+            let is_orphan = self.older_at(&name, me).is_none();
+            let Some(older) = self.older.get_mut(&name) else {
+                continue;
+            };
+            older.expires = is_orphan.then(|| older.expires.unwrap_or(now + ORPHAN_KEPT));
+            if older.expires.is_some_and(|at| at <= now) {
+                self.older.remove(&name);
+                saves.push(rows::save_older(&name, None));
+            }
+        }
+    }
+
     pub(crate) fn restore(&mut self, copies: Vec<VolumeCopy>) {
         let copies = copies.into_iter();
         let keyed = copies.map(|copy| ((copy.volume.clone(), copy.node), copy));
@@ -72,7 +249,7 @@ impl VolumeCopies {
     }
 
     /// What is known of the copies of a volume.
-    pub(crate) fn of(&self, volume: &str) -> impl Iterator<Item = &VolumeCopy> {
+    pub(crate) fn of<'a>(&'a self, volume: &str) -> impl Iterator<Item = &'a VolumeCopy> + use<'a> {
         let all = (volume.to_owned(), NodeId([0; 32]))..=(volume.to_owned(), NodeId([u8::MAX; 32]));
         self.known.range(all).map(|(_, copy)| copy)
     }
@@ -144,7 +321,7 @@ fn still_counts(copy: &VolumeCopy, home: &VolumeHome) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use starling_wire::{Digest, VolumePart};
+    use starling_wire::Digest;
 
     fn copy(node: u8, term: u32, taken: u64) -> VolumeCopy {
         VolumeCopy {

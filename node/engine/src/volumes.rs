@@ -9,12 +9,19 @@ use starling_wire::volumes::MAX_NAME;
 use starling_wire::{JobSpec, NodeId, StaticHash, Time, VolumeCopy, VolumeHome, codec};
 
 use crate::volume_copies::VolumeCopies;
+use crate::volume_data::{Fault, LocalVolume, LocalVolumes};
+use crate::volume_groups::{Group, groups};
 
 /// The most volumes that are known. Tasks are not bound by others.
 const MAX_VOLUMES: usize = 16_384;
 /// Two nodes that made one volume within so long did so unaware of each other, and one of them gives way. What was
 /// written apart for longer is left where it is.
 const RACE: Duration = Duration::from_secs(60);
+
+/// How long the reason for which a home refused a task is shown. The owner asks again sooner.
+const REFUSAL_SHOWN: Duration = Duration::from_secs(10);
+/// Maximum number of characters of that reason.
+const MAX_REFUSAL: usize = 1_024;
 
 /// What is known of volumes.
 #[derive(Debug, Default)]
@@ -26,7 +33,12 @@ pub(crate) struct Volumes {
     pub(crate) uncompared: BTreeSet<NodeId>,
     /// Volumes of this node that no task may use for now, and until when.
     reserved: BTreeMap<String, Time>,
+    /// Why homes refused tasks, and when.
+    refusals: BTreeMap<String, (String, Time)>,
     pub(crate) copies: VolumeCopies,
+    pub(crate) local: LocalVolumes,
+    /// When volumes are next looked after.
+    pub(crate) next: Option<Time>,
 }
 
 impl Volumes {
@@ -73,8 +85,107 @@ impl Volumes {
 
     /// Whether tasks that use one of these volumes have to wait.
     pub(crate) fn is_reserved(&self, spec: &JobSpec, now: Time) -> bool {
-        let is_reserved = |name: &str| self.reserved.get(name).is_some_and(|until| *until > now);
+        let is_reserved = |name: &str| self.is_reserved_volume(name, now);
         !self.reserved.is_empty() && spec.named_volumes().any(is_reserved)
+    }
+
+    pub(crate) fn is_reserved_volume(&self, volume: &str, now: Time) -> bool {
+        self.reserved.get(volume).is_some_and(|until| *until > now)
+    }
+
+    /// The copies of a volume's current data.
+    pub(crate) fn copies_of<'a>(
+        &'a self,
+        volume: &str,
+    ) -> impl Iterator<Item = &'a VolumeCopy> + use<'a> {
+        let homes = self.homes.get(volume).into_iter();
+        homes.flat_map(|home| self.copies.of(&home.volume).filter(|copy| copy.is_of(home)))
+    }
+
+    /// The groups of this node's volumes that are copied.
+    pub(crate) fn groups(&self) -> Vec<Group> {
+        groups(self.local.usages.values(), |name| self.local.is_home(name))
+    }
+
+    /// A volume of this node and those that are copied with it.
+    pub(crate) fn group_of(&self, volume: &str) -> Vec<String> {
+        let mut groups = self.groups().into_iter().map(|group| group.volumes);
+        let group = groups.find(|names| names.iter().any(|name| name == volume));
+        group.unwrap_or_else(|| vec![volume.to_owned()])
+    }
+
+    pub(crate) fn members(&self, group: &Group) -> impl Iterator<Item = &LocalVolume> {
+        let names = group.volumes.iter();
+        names.filter_map(|name| self.local.all.get(name))
+    }
+
+    /// Whether the data of a volume on this node is being replaced or set aside.
+    pub(crate) fn is_changing(&self, volume: &str) -> bool {
+        let local = self.local.all.get(volume);
+        self.copies.promotion(volume).is_some() || local.is_some_and(|local| local.is_clearing)
+    }
+
+    /// Whether something on this node needs attention even if no volume is copied.
+    pub(crate) fn has_work(&self) -> bool {
+        let is_active = |volume: &LocalVolume| {
+            volume.in_use || volume.record.term.is_none() || volume.fault().is_some()
+        };
+        let copies = &self.copies;
+        !(copies.promotions.is_empty() && copies.older.is_empty())
+            || self.local.all.values().any(is_active)
+    }
+
+    /// Why no task may use a volume on this node, with the remedy.
+    pub(crate) fn unavailable(&self, volume: &str) -> Option<String> {
+        if self.copies.promotion(volume).is_some() {
+            return Some("a copy is being unpacked".to_owned());
+        }
+        let local = self.local.all.get(volume)?;
+        let Some(fault) = local.fault() else {
+            return local.error.clone().filter(|_| local.record.invalid);
+        };
+        let adopt = format!(
+            "`starling volume adopt {volume} {}`",
+            self.get(volume)?.host
+        );
+        let remedy = if self.copies_of(volume).next().is_none() {
+            format!("no copy exists, so put the data back, or accept the loss with {adopt}")
+        } else if fault == Fault::Replaced {
+            format!(
+                "restore a copy with `starling volume promote {volume}`, or keep this data with {adopt}"
+            )
+        } else {
+            "the newest reachable copy will be restored".to_owned()
+        };
+        Some(format!("{}; {remedy}", fault.text()))
+    }
+
+    /// The first volume of a job that is unavailable on this node, and the reason.
+    pub(crate) fn unavailable_for<'a>(&self, spec: &'a JobSpec) -> Option<(&'a str, String)> {
+        let mut names = spec.kept_volumes();
+        names.find_map(|name| Some((name, self.unavailable(name)?)))
+    }
+
+    /// The home of a volume has refused a task for this reason.
+    pub(crate) fn note_refusal(&mut self, from: NodeId, volume: String, reason: String, now: Time) {
+        self.refusals
+            .retain(|_, (_, at)| now.since(*at) < REFUSAL_SHOWN);
+        if self.home(&volume) == Some(from) {
+            let reason = reason.chars().take(MAX_REFUSAL).collect();
+            self.refusals.insert(volume, (reason, now));
+        }
+    }
+
+    /// Why the home of a volume has refused a task recently.
+    pub(crate) fn refusal(&self, volume: &str, now: Time) -> Option<&str> {
+        let (reason, at) = self.refusals.get(volume)?;
+        (now.since(*at) < REFUSAL_SHOWN).then_some(reason)
+    }
+
+    /// The name under which this node keeps data of a volume that no longer counts. The number is the next term.
+    pub(crate) fn aside_name(&self, volume: &str) -> String {
+        let term = self.get(volume).map_or(0, |home| home.term);
+        format!("{volume}.before-{}", term.saturating_add(1))
     }
 
     /// Equal for equal tables.
@@ -125,7 +236,9 @@ impl Volumes {
     ) -> Option<VolumeHome> {
         let home = VolumeHome {
             volume: volume.to_owned(),
-            term: self.homes.get(volume)?.term.saturating_add(1),
+            term: self
+                .get(volume)
+                .map_or(1, |home| home.term.saturating_add(1)),
             node: Some(node),
             host: host.to_owned(),
         };

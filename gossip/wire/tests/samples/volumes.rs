@@ -1,4 +1,4 @@
-//! What came with version 4 of the messages: copies of volumes.
+//! Copies of volumes (version 4 of the messages), their handover and lost data (version 7).
 
 use std::sync::Arc;
 
@@ -55,8 +55,14 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         volume: "web-data".into(),
         term: 1,
     };
+    let unavailable = JobMessage::VolumeUnavailable {
+        volume: "web-data".into(),
+        reason: "its data is missing".into(),
+    };
     vec![
         ("claim-copied", claim),
+        ("give-volumes", JobMessage::GiveVolumes(vec![copy.clone()])),
+        ("volume-unavailable", unavailable),
         (
             "volume-copies",
             JobMessage::VolumeCopies(vec![copy, given_up]),

@@ -102,6 +102,10 @@ pub(super) fn event_line(event: &Event, style: Style) -> String {
         | EventKind::Draining
         | EventKind::RunMissed
         | EventKind::VolumeMoved
+        | EventKind::VolumeCopyOverdue
+        | EventKind::VolumeDataLost
+        | EventKind::VolumeRestored
+        | EventKind::VolumeSetAside
         | EventKind::VolumeNotCopied
         | EventKind::UpdateTakenBack
         | EventKind::UpdatePaused

@@ -310,7 +310,9 @@ pub(crate) fn refused(error: CommandError) -> ApiError {
             ApiError::new(codes::NOT_FOUND, message)
         }
         CommandError::Over { .. } => ApiError::new(codes::ALREADY_OVER, message),
-        CommandError::NotCopied { .. } => ApiError::new(codes::IMPOSSIBLE, message),
+        CommandError::NotCopied { .. } | CommandError::Volume { .. } => {
+            ApiError::new(codes::IMPOSSIBLE, message)
+        }
         CommandError::VolumeUsed { task, .. } => ApiError::new(codes::BUSY, message)
             .with_remedy(format!("stop its job first: `starling stop {}`", task.job)),
         CommandError::Storage(_) => ApiError::new(codes::STORAGE, message)

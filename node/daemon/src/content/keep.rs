@@ -62,6 +62,7 @@ fn needed(engine: &Engine) -> (BTreeSet<Digest>, BTreeMap<JobId, Vec<JobFile>>) 
         .chain(hosted.flat_map(|spec| &spec.files));
     let me = engine.gossip().me();
     let copies = engine.volume_copies().filter(|copy| copy.node == me);
+    let copies = copies.chain(engine.older_volume_copies());
     let copies = copies.flat_map(|copy| &copy.parts);
     let needed = files.map(|file| file.hash);
     let needed = needed.chain(copies.map(|part| part.content));

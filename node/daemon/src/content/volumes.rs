@@ -5,11 +5,11 @@
 use std::io::{self, Read};
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
+use futures::future::join_all;
+use futures::{FutureExt, StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use starling_content::{ContentError, Hold, Import, List, Store, archive};
-use starling_engine::{Inside, VolumeEvent};
-use starling_exec::VOLUME_ROOT;
+use starling_content::Store;
+use starling_engine::{Inside, Unpack, VolumeEffect, VolumeEvent};
 use starling_net::CallReply;
 use starling_wire::{Digest, NodeId, VolumePart, codec};
 use tokio::sync::mpsc;
@@ -19,14 +19,14 @@ use super::fetch::next;
 use super::{ContentRequest, Contents, Label};
 use crate::node::volume_data::Progress;
 
-/// How long the command before a copy may take.
-const BEFORE_WITHIN: Duration = Duration::from_secs(600);
 /// How often whoever sends a volume hears how far it is.
 const TELL: Duration = Duration::from_millis(500);
 /// How long one such word may take.
 const TELL_WITHIN: Duration = Duration::from_secs(10);
 /// How long a copy stays of which nobody has heard yet.
 const KEPT_FOR: Duration = Duration::from_secs(120);
+/// How long a copy that is to be unpacked may make no progress while its missing chunks are fetched.
+const FETCH_PATIENCE: Duration = Duration::from_secs(15);
 /// The most bytes of an answer.
 const MAX_ANSWER: usize = 64 << 10;
 
@@ -42,111 +42,103 @@ enum Step {
 }
 
 impl Contents {
-    /// Copies a volume of this node to others, one after the other; each answer becomes an event.
-    pub(crate) fn copy_volume(
-        &self,
-        volume: String,
-        to: Vec<NodeId>,
-        inside: Option<Inside>,
+    /// Carries out an effect of the engine in the background. Its answers go to `events`, which closes with the daemon.
+    pub(crate) fn change_volumes(&self, effect: VolumeEffect, events: mpsc::Sender<VolumeEvent>) {
+        let (contents, data) = (self.clone(), self.shared.local.volumes.clone());
+        let answer = match effect {
+            VolumeEffect::Copy {
+                volumes,
+                to,
+                before,
+            } => {
+                // Registered before anybody can ask for the progress.
+                let ways = to.into_iter().map(|to| (to, data.begin(&volumes, to)));
+                let ways = ways.collect();
+                tokio::spawn(contents.copy_volumes(volumes, ways, before, events));
+                return;
+            }
+            VolumeEffect::CancelCopy { volume } => return data.cancel(&volume),
+            VolumeEffect::Check { volume, in_engine } => {
+                async move { VolumeEvent::Checked(data.check(&volume, in_engine).await) }.boxed()
+            }
+            VolumeEffect::Unpack(copies) => async move {
+                let problem = contents.unpack_volumes(&copies).await.err();
+                let volume = copies.first().map(|copy| copy.volume.clone());
+                let volume = volume.unwrap_or_default();
+                VolumeEvent::Unpacked { volume, problem }
+            }
+            .boxed(),
+            VolumeEffect::Clear { volume, aside } => async move {
+                let result = match aside {
+                    Some(aside) => data.set_aside(&volume, &aside).await.map(Vec::from_iter),
+                    None => data.discard(&volume).await.map(|()| Vec::new()),
+                };
+                VolumeEvent::Cleared { volume, result }
+            }
+            .boxed(),
+            other => return tracing::error!(?other, "unknown operation on volumes"),
+        };
+        tokio::spawn(async move { events.send(answer.await).await });
+    }
+
+    /// Captures a group of volumes, and sends it to one node after the other.
+    async fn copy_volumes(
+        self,
+        volumes: Vec<String>,
+        ways: Vec<(NodeId, Progress)>,
+        before: Vec<Inside>,
         events: mpsc::Sender<VolumeEvent>,
     ) {
-        let contents = self.clone();
-        let data = &self.shared.local.volumes;
-        // Before anybody can ask how far they are.
-        let ways: Vec<_> = to.iter().map(|to| data.begin(&volume, *to)).collect();
-        tokio::spawn(async move {
-            let mut packed = None;
-            for (to, way) in to.into_iter().zip(ways) {
-                let copied = async {
-                    if packed.is_none() {
-                        packed = Some(contents.pack_volume(&volume, inside.as_ref()).await);
-                    }
-                    match &packed {
-                        Some(Ok(parts)) => contents.send_volume(&volume, to, parts, &way).await,
-                        Some(Err(problem)) => Err(problem.clone()),
-                        None => Err("it was not packed".to_owned()),
-                    }
-                };
-                let copied = tokio::select! {
-                    copied = copied => copied,
-                    () = way.given_up() => Err("it was given up".to_owned()),
-                };
-                let volume = volume.clone();
-                let problem = copied.as_ref().err().cloned();
-                let told = events.send(VolumeEvent::Copied { volume, to, copied });
-                // The driver is gone with the daemon.
-                let _ = told.await;
-                way.end(problem);
-            }
-        });
-    }
-
-    /// Makes content of a volume's data.
-    async fn pack_volume(
-        &self,
-        volume: &str,
-        inside: Option<&Inside>,
-    ) -> Result<Vec<(VolumePart, Hold)>, String> {
-        if let Some(Inside {
-            task,
-            epoch,
-            command,
-        }) = inside
-        {
-            let executors = &self.shared.executor;
-            let run = executors.run_inside((*task, *epoch), command);
-            let ended = timeout(BEFORE_WITHIN, run).await;
-            let ended = ended.unwrap_or_else(|_| Err("it does not end".to_owned()));
-            ended.map_err(|problem| format!("the command before a copy: {problem}"))?;
-        }
-        let data = &self.shared.local.volumes;
-        let about = data.size(volume).await.unwrap_or(0);
-        let mut parts = Vec::new();
-        if let Some(folder) = data.folder(volume) {
-            let store = self.store().clone();
-            let packed = tokio::task::spawn_blocking(move || {
-                let mut import = Import::begin(&store, about)?;
-                archive(&folder, VOLUME_ROOT, &mut import)?;
-                import.finish()
-            });
-            let packed = packed.await.map_err(|error| error.to_string())?;
-            let (content, list) = packed.map_err(|error: ContentError| error.to_string())?;
-            parts.push(self.part(false, content, &list));
-        }
-        let containers = self.shared.executor.containers();
-        if containers.volume_folder(volume).await?.is_some() {
-            let pieces = containers.export_volume(volume);
-            let (content, list) = self.import(pieces, about).await?;
-            parts.push(self.part(true, content, &list));
-        }
-        if parts.is_empty() {
-            return Err("its data is not here".to_owned());
-        }
-        Ok(parts)
-    }
-
-    fn part(&self, in_engine: bool, content: Digest, list: &List) -> (VolumePart, Hold) {
-        let part = VolumePart {
-            in_engine,
-            content,
-            size: list.size(),
+        let cancelled = || "it was cancelled".to_owned();
+        let captured = tokio::select! {
+            captured = self.capture(&volumes, &before) => captured.map_err(|e| e.to_string()),
+            _ = join_all(ways.iter().map(|(_, way)| way.given_up())) => Err(cancelled()),
         };
-        (part, self.store().hold(content))
+        let mut checks = Vec::new();
+        for (volume, in_engine) in volumes
+            .iter()
+            .flat_map(|name| [(name, false), (name, true)])
+        {
+            checks.push(self.shared.local.volumes.check(volume, in_engine).await);
+        }
+        let _ = events.send(VolumeEvent::Captured(checks)).await;
+        let parts = |volume: &String| {
+            let all = captured.iter().flatten().filter(|(name, _)| name == volume);
+            let parts = all.flat_map(|(_, parts)| parts).map(|(part, _)| *part);
+            parts.collect::<Vec<VolumePart>>()
+        };
+        for (to, way) in ways {
+            let all = volumes.iter().flat_map(parts).collect();
+            let sent = match &captured {
+                Err(problem) => Err(problem.clone()),
+                Ok(_) => tokio::select! {
+                    biased;
+                    () = way.given_up() => Err(cancelled()),
+                    sent = self.send_parts(volumes.join(", "), to, all, &way) => sent,
+                },
+            };
+            for volume in &volumes {
+                let (volume, copied) = (volume.clone(), sent.clone().map(|()| parts(volume)));
+                let _ = events
+                    .send(VolumeEvent::Copied { volume, to, copied })
+                    .await;
+            }
+            way.end(sent.err());
+        }
     }
 
     /// Has another node fetch what a volume is made of.
-    async fn send_volume(
+    async fn send_parts(
         &self,
-        volume: &str,
+        volume: String,
         to: NodeId,
-        parts: &[(VolumePart, Hold)],
+        parts: Vec<VolumePart>,
         way: &Progress,
-    ) -> Result<Vec<VolumePart>, String> {
-        let parts: Vec<VolumePart> = parts.iter().map(|(part, _)| *part).collect();
+    ) -> Result<(), String> {
         let from = self.shared.local.read(|engine| engine.gossip().me()).await;
         let request = ContentRequest::Keep {
-            volume: volume.to_owned(),
-            parts: parts.clone(),
+            volume,
+            parts,
             from: from.map_err(|error| error.message)?,
         };
         let failed = |error: super::fetch::Left| error.to_string();
@@ -154,7 +146,7 @@ impl Contents {
         while let Some(step) = next(&mut steps).await.map_err(failed)? {
             match codec::decode::<Step>(&step, MAX_ANSWER) {
                 Ok(Step::Came(came, total)) => way.came(came, total),
-                Ok(Step::Done) => return Ok(parts),
+                Ok(Step::Done) => return Ok(()),
                 Ok(Step::Failed(problem)) => return Err(problem),
                 Err(error) => return Err(error.to_string()),
             }
@@ -180,7 +172,7 @@ impl Contents {
             let mut holds = Vec::new();
             for name in &names {
                 self.fetch(*name, &label).await?;
-                holds.push(self.store().hold(*name));
+                holds.push(self.store().hold_transient(*name));
             }
             self.settle().await?;
             Ok::<_, super::Trouble>(holds)
@@ -210,24 +202,59 @@ impl Contents {
         }
     }
 
-    /// Puts a copy that is here where tasks find the volume; what was there before is kept under the name `aside`.
-    pub(crate) fn unpack_volume(
-        &self,
-        volume: String,
-        parts: Vec<VolumePart>,
-        aside: String,
-        events: mpsc::Sender<VolumeEvent>,
-    ) {
-        let contents = self.clone();
-        tokio::spawn(async move {
-            let mut problem = None;
-            for part in &parts {
-                let unpacked = contents.unpack_part(&volume, part, &aside).await;
-                problem = problem.or_else(|| unpacked.err());
+    /// Puts the copies of a group where tasks find the volumes. After an error the volumes are as they were.
+    async fn unpack_volumes(&self, copies: &[Unpack]) -> Result<(), String> {
+        let mut holds = Vec::new();
+        for copy in copies {
+            for part in &copy.parts {
+                self.complete(&copy.volume, part.content).await?;
+                holds.push(self.store().hold(part.content));
             }
-            // The driver is gone with the daemon.
-            let _ = events.send(VolumeEvent::Unpacked { volume, problem }).await;
-        });
+        }
+        let data = &self.shared.local.volumes;
+        let mut changed = Vec::new();
+        let unpacked = async {
+            for Unpack {
+                volume,
+                parts,
+                aside,
+                ..
+            } in copies
+            {
+                changed.push((volume, data.set_aside(volume, aside).await?));
+                for part in parts {
+                    self.unpack_part(volume, part, aside).await?;
+                }
+            }
+            Ok(())
+        };
+        let unpacked = unpacked.await;
+        for (volume, aside) in changed.into_iter().filter(|_| unpacked.is_err()) {
+            let mut undone = data.discard(volume).await;
+            if let (Ok(()), Some(aside)) = (&undone, aside) {
+                undone = data.rename(&aside, volume).await;
+            }
+            if let Err(error) = undone {
+                tracing::warn!(volume, %error, "a partly unpacked copy cannot be removed");
+            }
+        }
+        unpacked
+    }
+
+    /// Verifies every chunk of a content, and fetches those that are missing or damaged.
+    async fn complete(&self, volume: &str, content: Digest) -> Result<(), String> {
+        let chunks = Chunks::of(self.store().clone(), content);
+        // The store drops each chunk that fails its checksum.
+        let verified = tokio::task::spawn_blocking(|| chunks.for_each(drop));
+        verified.await.map_err(|error| error.to_string())?;
+        let label = Label {
+            job: None,
+            task: None,
+            what: format!("a copy of volume {volume}"),
+            from: None,
+        };
+        let fetched = self.fetch_within(content, &label, FETCH_PATIENCE).await;
+        fetched.map_err(|trouble| format!("it is incomplete on this node: {trouble}"))
     }
 
     async fn unpack_part(
@@ -236,10 +263,6 @@ impl Contents {
         part: &VolumePart,
         aside: &str,
     ) -> Result<(), String> {
-        let hold = self.store().hold(part.content);
-        if !self.store().is_whole(part.content) {
-            return Err("not all of the copy is on the node's disk any more".to_owned());
-        }
         let chunks = Chunks::of(self.store().clone(), part.content);
         let data = &self.shared.local.volumes;
         if part.in_engine {
@@ -249,13 +272,10 @@ impl Contents {
                     .ok()?;
                 Some((piece?, chunks))
             });
-            data.replace_in_engine(volume, aside, pieces.boxed())
-                .await?;
+            data.replace_in_engine(volume, aside, pieces.boxed()).await
         } else {
-            data.replace_folder(volume, aside, chunks).await?;
+            data.replace_folder(volume, aside, chunks).await
         }
-        drop(hold);
-        Ok(())
     }
 }
 
@@ -270,7 +290,7 @@ fn came(store: &Store, names: &[Digest]) -> u64 {
 }
 
 /// A content's bytes, chunk by chunk.
-struct Chunks {
+pub(super) struct Chunks {
     store: Store,
     /// The last one first.
     left: Vec<Digest>,
@@ -278,7 +298,7 @@ struct Chunks {
 }
 
 impl Chunks {
-    fn of(store: Store, name: Digest) -> Self {
+    pub(super) fn of(store: Store, name: Digest) -> Self {
         let list = store.list(name);
         let chunks = list.iter().flat_map(|list| list.chunks.iter().rev());
         Self {
@@ -316,6 +336,7 @@ impl Read for Chunks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use starling_content::Import;
     use std::io::Write;
 
     #[test]

@@ -368,6 +368,10 @@ pub(crate) fn event(engine: &Engine, at_ms: u64, event: &engine::Event) -> Event
         ),
         Kind::RunMissed => (EventKind::RunMissed, format!("a run is left out: {detail}")),
         Kind::VolumeMoved => (EventKind::VolumeMoved, detail.clone()),
+        Kind::VolumeCopyOverdue => (EventKind::VolumeCopyOverdue, detail.clone()),
+        Kind::VolumeDataLost => (EventKind::VolumeDataLost, detail.clone()),
+        Kind::VolumeRestored => (EventKind::VolumeRestored, detail.clone()),
+        Kind::VolumeSetAside => (EventKind::VolumeSetAside, detail.clone()),
         Kind::VolumeNotCopied => (EventKind::VolumeNotCopied, detail.clone()),
         Kind::TaskPlaced => (
             EventKind::TaskPlaced,

@@ -474,20 +474,12 @@ impl Driver {
                     let tasks = self.parts.stage.acknowledge(tasks);
                     self.parts.executor.acknowledge(tasks);
                 }
-                Effect::CopyVolume { volume, to, inside } => {
+                Effect::Volume(effect) => {
                     let events = self.parts.volume_events.0.clone();
-                    self.parts.contents.copy_volume(volume, to, inside, events);
+                    self.parts.contents.change_volumes(effect, events);
                 }
-                Effect::UnpackVolume {
-                    volume,
-                    parts,
-                    aside,
-                } => {
-                    let events = self.parts.volume_events.0.clone();
-                    self.parts
-                        .contents
-                        .unpack_volume(volume, parts, aside, events);
-                }
+                #[allow(deprecated)] // The engine never emits them.
+                Effect::CopyVolume { .. } | Effect::UnpackVolume { .. } => {}
                 Effect::Reply { request, reply } => self.reply(request, reply),
                 Effect::Confirm(job) => self.own.push_back(Input::Durable(job)),
                 Effect::Event(event) => {

@@ -1,22 +1,26 @@
 //! The data of named volumes on this node: a folder for processes, and a volume of the container engine. Either may be
 //! missing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use starling_engine::{VolumeCheck, VolumeContent};
 use starling_exec::Executors;
 use starling_wire::NodeId;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
-use super::volume_folders::VolumeFolders;
+use super::volume_folders::{VolumeFolders, inspect};
 
 /// So many files are looked at to say how large a volume is: of more that is not known.
 const COUNTED: usize = 20_000;
+/// Maximum time for the check of a volume.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Reaches them.
 #[derive(Clone, Debug)]
@@ -85,15 +89,103 @@ impl VolumeData {
     }
 
     /// A copy is about to go to another node.
-    pub(crate) fn begin(&self, volume: &str, to: NodeId) -> Progress {
+    pub(crate) fn begin(&self, volumes: &[String], to: NodeId) -> Progress {
         let way = Progress {
             far: watch::Sender::default(),
             given_up: watch::Sender::default(),
         };
         let mut ways = self.ways();
         ways.retain(|_, way| way.far.borrow().ended.is_none());
-        ways.insert((volume.to_owned(), to), way.clone());
+        ways.extend(volumes.iter().map(|name| ((name.clone(), to), way.clone())));
         way
+    }
+
+    /// Aborts the copies of a volume that are in progress.
+    pub(crate) fn cancel(&self, volume: &str) {
+        let ways = self.ways();
+        let ways = ways.iter().filter(|((name, _), _)| name == volume);
+        ways.for_each(|(_, way)| way.give_up());
+    }
+
+    /// Looks at the folder or the engine's volume of this name.
+    pub(crate) async fn check(&self, name: &str, in_engine: bool) -> VolumeCheck {
+        let found = timeout(CHECK_TIMEOUT, self.find(name, in_engine)).await;
+        let found = found.unwrap_or_else(|_| Err("the check timed out".to_owned()));
+        VolumeCheck::new(name.to_owned(), in_engine, found)
+    }
+
+    async fn find(&self, name: &str, in_engine: bool) -> Result<Option<VolumeContent>, String> {
+        if !in_engine {
+            let folder = self.folders.path(name);
+            return blocking(move || {
+                inspect(&folder).map_err(|error| format!("{}: {error}", folder.display()))
+            })
+            .await;
+        }
+        let containers = self.executors.containers();
+        if containers.engine().is_none() {
+            return Err("no container engine answers".to_owned());
+        }
+        let Some(folder) = containers.volume_folder(name).await? else {
+            return Ok(None);
+        };
+        let mut found = None;
+        if containers.is_plain_volume(name).await? {
+            found = blocking(move || Ok(inspect(&folder).ok().flatten())).await?;
+        }
+        // The engine's folders may be invisible or unreadable for this daemon.
+        Ok(found.or(Some(VolumeContent::new(None, false))))
+    }
+
+    /// The names of all folders and engine volumes on this node.
+    pub(crate) async fn names(&self) -> Result<BTreeSet<String>, String> {
+        let folders = self.folders.clone();
+        let mut names = blocking(move || folders.names()).await?;
+        // An engine that does not answer must not hide the folders.
+        let in_engine = self.executors.containers().volume_names().await;
+        names.extend(in_engine.unwrap_or_default());
+        Ok(names)
+    }
+
+    /// Frees a volume's name. Returns the name under which its data is kept, unless it had none.
+    pub(crate) async fn set_aside(
+        &self,
+        name: &str,
+        aside: &str,
+    ) -> Result<Option<String>, String> {
+        let mut has_data = self.find(name, false).await?.is_some_and(|it| !it.is_empty);
+        if self
+            .executors
+            .containers()
+            .volume_folder(name)
+            .await?
+            .is_some()
+        {
+            has_data |= self.find(name, true).await?.is_some_and(|it| !it.is_empty);
+        }
+        if !has_data {
+            return self.discard(name).await.map(|()| None);
+        }
+        let aside = self.free_name(aside).await?;
+        self.rename(name, &aside).await.map(|()| Some(aside))
+    }
+
+    /// Gives the folder and the engine's volume a name that is not in use.
+    pub(crate) async fn rename(&self, from: &str, to: &str) -> Result<(), String> {
+        let containers = self.executors.containers();
+        if containers.volume_folder(from).await?.is_some() {
+            containers.rename_volume(from, to).await?;
+        }
+        let (folders, from, to) = (self.folders.clone(), from.to_owned(), to.to_owned());
+        blocking(move || folders.rename(&from, &to)).await
+    }
+
+    /// Deletes the folder and the engine's volume, where they exist.
+    pub(crate) async fn discard(&self, name: &str) -> Result<(), String> {
+        // The engine first, because it may refuse.
+        self.executors.containers().remove_volume_soon(name).await?;
+        let (folders, name) = (self.folders.clone(), name.to_owned());
+        blocking(move || folders.remove(&name)).await
     }
 
     /// The copy that is on its way to a node, or was the last one.
@@ -127,11 +219,7 @@ impl VolumeData {
                 "it is not here, unless in a container engine that does not answer".to_owned(),
             );
         }
-        // First what may be refused.
-        containers.remove_volume(name).await?;
-        let (folders, name) = (self.folders.clone(), name.to_owned());
-        let removed = tokio::task::spawn_blocking(move || folders.remove(&name));
-        removed.await.map_err(|error| error.to_string())?
+        self.discard(name).await
     }
 
     /// Puts an archive's data in the place of a volume of processes; what was there gets another name.
@@ -142,8 +230,7 @@ impl VolumeData {
         archive: impl Read + Send + 'static,
     ) -> Result<(), String> {
         let (folders, name, aside) = (self.folders.clone(), name.to_owned(), aside.to_owned());
-        let replaced = tokio::task::spawn_blocking(move || folders.replace(&name, &aside, archive));
-        replaced.await.map_err(|error| error.to_string())?
+        blocking(move || folders.replace(&name, &aside, archive)).await
     }
 
     /// Does the same with a volume of the container engine. Engines rename none: what was there is copied.
@@ -154,35 +241,36 @@ impl VolumeData {
         archive: BoxStream<'static, io::Result<Vec<u8>>>,
     ) -> Result<(), String> {
         let containers = self.executors.containers();
-        if let Some(folder) = containers.volume_folder(name).await? {
-            // Where the daemon runs in a container of its own it does not see the engine's folders.
-            let is_empty = fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_none());
-            if !is_empty {
-                let aside = self.free_name(aside).await?;
-                let old = containers.export_volume(name);
-                let old = old.map(|piece| piece.map_err(io::Error::other));
-                containers.import_volume(&aside, old.boxed()).await?;
+        match self.find(name, true).await? {
+            Some(found) if found.is_empty => containers.remove_volume_soon(name).await?,
+            Some(_) => {
+                containers
+                    .rename_volume(name, &self.free_name(aside).await?)
+                    .await?
             }
-            containers.remove_volume(name).await?;
+            None => {}
         }
         containers.import_volume(name, archive).await
     }
 
-    /// A volume's name that the engine has not yet.
+    /// This name, or this name with a number, that neither a folder nor a volume of the engine has.
     async fn free_name(&self, name: &str) -> Result<String, String> {
-        let containers = self.executors.containers();
-        for number in 1..100 {
-            let name = if number == 1 {
-                name.to_owned()
-            } else {
-                format!("{name}.{number}")
-            };
-            if containers.volume_folder(&name).await?.is_none() {
+        let numbered = (2..100).map(|number| format!("{name}.{number}"));
+        for name in std::iter::once(name.to_owned()).chain(numbered) {
+            let in_engine = self.executors.containers().volume_folder(&name).await?;
+            if in_engine.is_none() && !self.folders.path(&name).exists() {
                 return Ok(name);
             }
         }
         Err(format!("too many volumes are called {name}; remove some"))
     }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| error.to_string())?
 }
 
 /// How many bytes the files in a folder have; none if it cannot be read, or has too many.

@@ -1,15 +1,54 @@
 //! Volumes of processes: folders of this node, called by the volumes' names, that outlive the tasks.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, lchown};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use starling_content::unpack;
+use starling_engine::VolumeContent;
 use starling_exec::{Launch, PASSABLE, VOLUME_ROOT, user_numbers};
 
 /// What begins the variables that name them.
 const VARIABLE: &str = "STARLING_VOLUME_";
+
+/// The extended attribute of a volume's directory that holds its identity. It is no file, because programs such as
+/// initdb insist on an empty directory, and it survives `cp -a` to another disk.
+const IDENTITY: &str = "user.starling.volume";
+
+/// Looks at a volume's directory, and gives it an identity if it has none. None if there is no such directory.
+pub(super) fn inspect(folder: &Path) -> io::Result<Option<VolumeContent>> {
+    let mut entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        entries => entries?,
+    };
+    // A file system that was just made has this directory, and nothing else.
+    let first = entries.find(|entry| {
+        !entry
+            .as_ref()
+            .is_ok_and(|it| it.file_name() == "lost+found")
+    });
+    let is_empty = first.transpose()?.is_none();
+    let identity = identity(&File::open(folder)?);
+    Ok(Some(VolumeContent::new(identity, is_empty)))
+}
+
+/// None if the file system has no extended attributes, or the daemon may not set them.
+fn identity(folder: &File) -> Option<u64> {
+    let read = || {
+        let mut bytes = [0; 8];
+        let length = fgetxattr(folder, IDENTITY, &mut bytes).ok()?;
+        (length == bytes.len()).then(|| u64::from_be_bytes(bytes))
+    };
+    read().or_else(|| {
+        let new = rand::TryRng::try_next_u64(&mut rand::rngs::SysRng).ok()?;
+        fsetxattr(folder, IDENTITY, &new.to_be_bytes(), XattrFlags::CREATE).ok()?;
+        // It must be on disk before the engine records it.
+        folder.sync_all().ok().map(|()| new)
+    })
+}
 
 /// Where they are.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +70,28 @@ impl VolumeFolders {
         match fs::remove_dir_all(&folder) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(format!("{}: {error}", folder.display()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The names of all volumes. The error is for people.
+    pub(crate) fn names(&self) -> Result<BTreeSet<String>, String> {
+        let entries = match fs::read_dir(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
+            entries => entries.map_err(|error| format!("{}: {error}", self.0.display()))?,
+        };
+        let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+        Ok(names.filter(|name| !name.starts_with('.')).collect())
+    }
+
+    /// Renames a volume, if it is there. The error is for people.
+    pub(crate) fn rename(&self, from: &str, to: &str) -> Result<(), String> {
+        let from = self.path(from);
+        let renamed = fs::rename(&from, self.path(to));
+        match renamed.and_then(|()| File::open(&self.0)?.sync_all()) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(format!("{}: {error}", from.display()))
             }
             _ => Ok(()),
         }
@@ -194,6 +255,24 @@ mod tests {
             assert_eq!((meta.uid(), meta.gid()), (70, 71));
             assert!(!volumes.foreign("db").exists());
         }
+    }
+
+    #[test]
+    fn a_folder_keeps_its_identity_until_it_is_made_anew() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join("db");
+        assert_eq!(inspect(&folder).unwrap(), None);
+        fs::create_dir_all(folder.join("lost+found")).unwrap();
+        let first = inspect(&folder).unwrap().unwrap();
+        assert!(first.is_empty);
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 1, "a marker file");
+        fs::write(folder.join("rows"), "x").unwrap();
+        let filled = inspect(&folder).unwrap().unwrap();
+        assert_eq!(filled, VolumeContent::new(first.identity, false));
+        fs::remove_dir_all(&folder).unwrap();
+        fs::create_dir(&folder).unwrap();
+        let second = inspect(&folder).unwrap().unwrap();
+        assert!(first.identity.is_none() || second.identity != first.identity);
     }
 
     #[test]

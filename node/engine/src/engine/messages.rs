@@ -117,12 +117,13 @@ impl Engine {
             }
             JobMessage::GroupFull => self.full_scouts.insert(from, now),
             JobMessage::LeaveGroup => self.group.on_leave(&from),
-            JobMessage::Volumes(homes) => self.on_volumes(from, homes, now, fx),
-            JobMessage::VolumesSum(sum) if sum == self.volumes.sum() => {}
-            JobMessage::VolumesSum(_) => self.on_volumes_differ(from, now, fx),
-            JobMessage::VolumeCopies(_)
+            JobMessage::Volumes(_)
+            | JobMessage::VolumesSum(_)
+            | JobMessage::VolumeCopies(_)
             | JobMessage::VolumeCopiesSum(_)
-            | JobMessage::TakeVolume { .. } => self.copies_message(from, message, now, fx),
+            | JobMessage::TakeVolume { .. }
+            | JobMessage::GiveVolumes(_)
+            | JobMessage::VolumeUnavailable { .. } => self.volume_message(from, message, now, fx),
         }
     }
 }

@@ -1,147 +1,127 @@
-//! Volumes are copied from their homes as their jobs ask for it, and a copy takes the place of a home that is lost.
+//! The home copies each group of volumes: periodically while tasks run, and once more after the last one has ended.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rand::RngExt;
 use starling_gossip::{Member, MemberState};
+use starling_placement::Constraint;
 use starling_wire::jobs::JobMessage;
 use starling_wire::volume_copies::MAX_TOLD;
-use starling_wire::{
-    CopyPolicy, JobId, JobSpec, NodeId, NodeStatic, StaticHash, Time, VolumeCopy, VolumeHome,
-    VolumePart,
-};
+use starling_wire::{NodeId, NodeStatic, StaticHash, Time, VolumeCopy, VolumePart};
 
 use super::Engine;
-use crate::effect::{CommandError, Effect, Effects, Event, EventKind, Inside, Reply};
-use crate::input::VolumeEvent;
+use super::volumes::{RETRY, report};
+use crate::effect::{CommandError, Effect, Effects, EventKind, Inside, Reply, VolumeEffect};
+use crate::host::VolumeUsers;
+use crate::input::VolumeCheck;
 use crate::owner::for_so_long;
 use crate::saved;
 use crate::versions::knows_v4;
-use crate::volume_copies::{Sending, Taking};
+use crate::volume_copies::Sending;
+use crate::volume_data::LocalVolume;
+use crate::volume_groups::Group;
 
-/// How often it is looked whether a copy is due, or a home is lost.
-const LOOK: Duration = Duration::from_secs(1);
-/// How often what is known of volumes is compared with another node's.
-const COMPARE: Duration = Duration::from_secs(10);
-/// How soon something that failed is tried again.
-const AGAIN: Duration = Duration::from_secs(30);
+/// Delay between the end of the last task and the final copy. A restart or an update begins its task sooner.
+const SETTLE: Duration = Duration::from_secs(2);
+/// The same delay after the daemon's start, while the owners place the tasks again.
+const BOOT: Duration = Duration::from_secs(10);
+/// A copy is overdue when it is late by its interval, and by at least this.
+const MIN_LATENESS: Duration = Duration::from_secs(20);
 
 impl Engine {
-    /// Which nodes have copies of which volumes.
-    pub fn volume_copies(&self) -> impl Iterator<Item = &VolumeCopy> {
-        self.volumes.copies.iter().filter(|copy| copy.is_kept())
+    /// Whether a volume of this node has writes that are in no copy, and another node could take one. A node that
+    /// leaves waits for that.
+    pub fn final_copies_pending(&self, now: Time) -> bool {
+        self.volumes.groups().iter().any(|group| {
+            let is_sending = self.volumes.copies.sending(&group.volumes[0]).is_some();
+            let volumes = || self.volumes.members(group);
+            let is_wanted = volumes().any(|volume| volume.record.copied.is_none());
+            let is_possible = volumes().all(|v| !v.final_failed && v.fault().is_none());
+            is_wanted && is_possible && (is_sending || !self.targets(group, true, now).is_empty())
+        })
     }
 
-    /// The copy from which a volume's data was taken when its home was lost, or gave it away.
-    pub fn volume_origin(&self, home: &VolumeHome) -> Option<&VolumeCopy> {
-        self.volumes.copies.origin(home)
-    }
-
-    /// Looks after copies when that is due.
-    pub(super) fn mind_copies(&mut self, now: Time, fx: &mut Effects) {
-        let copies = &mut self.volumes.copies;
-        if copies.next.is_none_or(|at| at > now) {
+    /// Begins the copy of a group if it is due.
+    pub(super) fn copy_group(
+        &mut self,
+        group: &Group,
+        users: &VolumeUsers,
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        let is_busy = group.volumes.iter().any(|name| {
+            self.volumes.copies.is_busy(name)
+                || self.volumes.is_reserved_volume(name, now)
+                || self.volumes.unavailable(name).is_some()
+        });
+        let tasks = group.volumes.iter().filter_map(|name| users.get(name));
+        let mut tasks = tasks.flatten().peekable();
+        let is_final = tasks.peek().is_none();
+        // A task that is starting cannot be frozen yet, and one that is stopping gets a final copy.
+        let is_awaited = || group.volumes.iter().any(|n| self.host.user_of(n).is_some());
+        if is_busy || !tasks.all(|task| task.is_running) || (is_final && is_awaited()) {
             return;
         }
-        let host = &self.host;
-        copies.users.retain(|job| host.spec(job).is_some());
-        copies.not_before.retain(|_, until| *until > now);
-        copies.not_taken.retain(|_, until| *until > now);
-        let goes_on = !copies.users.is_empty() || !copies.is_empty();
-        copies.next = goes_on.then_some(now + LOOK);
-        if copies.compared.is_none_or(|at| now.since(at) >= COMPARE) {
-            copies.compared = Some(now);
-            self.compare_with_somebody();
+        let has_booted = now.since(self.host.started()) >= BOOT;
+        let is_hurried = self.host.is_leaving() || self.volumes.local.hands_over;
+        let may_begin = self.volumes.members(group).all(|volume| {
+            let is_first_final = is_final && volume.record.copied.is_none() && !volume.final_failed;
+            let has_settled = is_hurried || (has_booted && now.since(volume.idle_since) >= SETTLE);
+            (is_first_final || volume.retry <= now) && (has_settled || !is_final)
+        });
+        if !may_begin {
+            return;
         }
-        self.copy_volumes(now, fx);
-        self.replace_homes(now, fx);
-    }
-
-    /// What is new may have reached only some, if whoever told it is gone: what two know is compared now and then.
-    fn compare_with_somebody(&mut self) {
-        let others = self.gossip.members().filter(|member| member.linked);
-        let others: Vec<NodeId> = others.map(|member| member.node).collect();
-        if !others.is_empty() {
-            let at = self.rng.random_range(0..others.len());
-            self.volumes.uncompared.insert(others[at]);
+        let to = self.targets(group, is_final, now);
+        if !to.is_empty() {
+            self.send_volumes(group.volumes.clone(), (to, true), users, now, fx);
         }
     }
 
-    pub(super) fn mind_copies_soon(&mut self, now: Time) {
-        self.volumes.copies.next.get_or_insert(now + LOOK);
-    }
-
-    /// Begins to copy the volumes of this node that are due.
-    fn copy_volumes(&mut self, now: Time, fx: &mut Effects) {
-        let me = self.gossip.me();
-        for job in self.volumes.copies.users.clone() {
-            let Some(spec) = self.host.spec(&job) else {
-                continue;
-            };
-            if let Some(home) = self.volumes.elsewhere(&spec, me).cloned() {
-                // Its tasks were told to go, unless this daemon ended in that moment.
-                let (_, host, mut ctx) = self.split(now, fx);
-                host.leave_volume(&home, &mut ctx);
-                continue;
-            }
-            for (volume, policy) in &spec.volume_copies {
-                let copies = &self.volumes.copies;
-                let is_busy =
-                    copies.sending.contains_key(volume) || copies.not_before.contains_key(volume);
-                if is_busy || self.volumes.home(volume) != Some(me) {
-                    continue;
-                }
-                let Some((task, epoch)) = self.host.running(job) else {
-                    continue;
-                };
-                let to = self.due_copies(volume, policy, &spec, now);
-                if !to.is_empty() {
-                    let inside = Inside::new((task, epoch), &policy.before);
-                    self.send_volume(volume, to, (true, inside), now, fx);
-                }
-            }
-        }
-    }
-
-    /// Who is to get a new copy of a volume, if that is due.
-    fn due_copies(
-        &self,
-        volume: &str,
-        policy: &CopyPolicy,
-        spec: &JobSpec,
-        now: Time,
-    ) -> BTreeSet<NodeId> {
-        let Some(home) = self.volumes.get(volume) else {
-            return BTreeSet::new();
+    /// The nodes with copies of a group, and the time of each node's oldest one; zero if a volume is missing there.
+    pub(super) fn holders(&self, volumes: &[String]) -> BTreeMap<NodeId, Time> {
+        let copies = volumes.iter().flat_map(|name| self.volumes.copies_of(name));
+        let oldest = |node: NodeId| {
+            let taken = volumes.iter().map(|name| {
+                let mut copies = self.volumes.copies_of(name);
+                copies.find(|copy| copy.node == node).map(|copy| copy.taken)
+            });
+            (node, taken.min().flatten().unwrap_or_default())
         };
-        let every = Duration::from_millis(policy.every_ms);
+        copies.map(|copy| oldest(copy.node)).collect()
+    }
+
+    /// The nodes that are to get a new copy of a group; none if no copy is due.
+    fn targets(&self, group: &Group, is_final: bool, now: Time) -> BTreeSet<NodeId> {
         let date = self.gossip.date_at(now);
-        let is_fresh = |copy: &VolumeCopy| date.since(copy.taken) < every;
-        let takes = |node: &NodeId| {
-            let member = self.gossip.member(node);
-            member.is_some_and(|member| takes_copies(&member, spec))
+        let is_recent = |taken: Time| taken > Time::ZERO && date.since(taken) < group.every;
+        let is_current = |taken: Time| {
+            self.volumes.members(group).all(|volume| {
+                let has_all = volume.record.copied.is_some_and(|copied| taken >= copied);
+                !volume.is_urgent && if is_final { has_all } else { is_recent(taken) }
+            })
         };
-        // One that is away for a moment need not be replaced before its copy is old.
-        let there = self.volumes.copies.of(volume);
-        let there = there.filter(|copy| copy.is_of(home) && (takes(&copy.node) || is_fresh(copy)));
-        let mut there: Vec<_> = there.collect();
-        there.sort_by_key(|copy| std::cmp::Reverse((copy.taken, copy.node)));
-        there.truncate(policy.count as usize);
-        let mut to: BTreeSet<NodeId> = there.iter().map(|copy| copy.node).collect();
-        let missing = (policy.count as usize).saturating_sub(to.len());
+        let takes = |node: &NodeId| self.takes_copies(node, &group.constraints);
+        // A holder that is briefly unreachable is not replaced before its copy is old.
+        let may_wait = !self.volumes.local.hands_over;
+        let mut holders: Vec<_> = self.holders(&group.volumes).into_iter().collect();
+        holders.retain(|(node, taken)| {
+            takes(node) || (may_wait && is_recent(*taken) && is_current(*taken))
+        });
+        holders.sort_by_key(|(node, taken)| std::cmp::Reverse((*taken, *node)));
+        holders.truncate(group.count as usize);
+        let mut to: BTreeSet<NodeId> = holders.iter().map(|(node, _)| *node).collect();
         let mut others: Vec<_> = self.gossip.members().collect();
-        others.retain(|member| !to.contains(&member.node) && takes_copies(member, spec));
-        others.retain(|member| member.node != self.gossip.me());
-        // The same ones each time, in another zone if there is one.
+        others.retain(|member| !to.contains(&member.node) && takes(&member.node));
+        // The same nodes each time, in another zone if there is one.
         let zone = |fixed: Option<&NodeStatic>| fixed.and_then(|f| f.labels.get("zone").cloned());
         let here = zone(Some(self.gossip.my_fixed()));
         others.sort_by_cached_key(|member| {
-            let rank = StaticHash::of(&[volume.as_bytes(), &member.node.0].concat());
+            let rank = StaticHash::of(&[group.volumes[0].as_bytes(), &member.node.0].concat());
             (here.is_some() && zone(member.fixed) == here, rank.0)
         });
-        others.truncate(missing);
-        if others.is_empty() && there.iter().all(|copy| is_fresh(copy)) {
+        others.truncate((group.count as usize).saturating_sub(to.len()));
+        if others.is_empty() && holders.iter().all(|(_, taken)| is_current(*taken)) {
             return BTreeSet::new();
         }
         to.retain(takes);
@@ -149,34 +129,73 @@ impl Engine {
         to
     }
 
-    fn send_volume(
+    /// Whether another node can store copies, and could run jobs with these constraints.
+    pub(super) fn takes_copies(&self, node: &NodeId, constraints: &[Constraint]) -> bool {
+        let fits = |fixed: &NodeStatic| {
+            knows_v4(fixed)
+                && fixed.storage_fault.is_none()
+                && constraints.iter().all(|one| one.met_by(&fixed.labels))
+        };
+        let is_ready = |member: Member<'_>| {
+            member.state == MemberState::Alive
+                && !member.load.draining
+                && member.fixed.is_some_and(fits)
+        };
+        *node != self.gossip.me() && self.gossip.member(node).is_some_and(is_ready)
+    }
+
+    fn send_volumes(
         &mut self,
-        volume: &str,
-        to: BTreeSet<NodeId>,
-        (alone, inside): (bool, Option<Inside>),
+        volumes: Vec<String>,
+        (to, is_scheduled): (BTreeSet<NodeId>, bool),
+        users: &VolumeUsers,
         now: Time,
         fx: &mut Effects,
     ) {
-        let Some(home) = self.volumes.get(volume) else {
-            return;
-        };
+        let mut before: Vec<Inside> = Vec::new();
+        for name in &volumes {
+            for user in users.get(name).into_iter().flatten() {
+                let policy = user
+                    .spec
+                    .volume_copies
+                    .get(name)
+                    .filter(|_| user.is_running);
+                let inside = policy.and_then(|p| Inside::new((user.task, user.epoch), &p.before));
+                before.extend(inside.filter(|inside| {
+                    let same =
+                        |o: &Inside| o.task.job == user.task.job && o.command == inside.command;
+                    !before.iter().any(same)
+                }));
+            }
+        }
+        let homes = volumes.iter().filter_map(|name| self.volumes.get(name));
+        let terms = homes.map(|home| (home.volume.clone(), home.term)).collect();
+        let holders = self.holders(&volumes);
         let sending = Sending {
-            term: home.term,
-            taken: self.gossip.date_at(now),
+            terms,
+            taken: self
+                .volumes
+                .copies
+                .next_taken(&volumes, self.gossip.date_at(now)),
+            begun: now,
+            open: to.iter().map(|node| (*node, BTreeMap::new())).collect(),
+            // The other copies stay until each target has two generations.
+            replaces_others: is_scheduled && to.iter().all(|node| holders.contains_key(node)),
             to: to.clone(),
-            open: to.clone(),
-            alone,
+            is_final: volumes.iter().all(|name| !users.contains_key(name)),
+            is_captured: false,
+            cancelled: None,
+            has_failed: false,
         };
-        let copies = &mut self.volumes.copies;
-        copies.sending.insert(volume.to_owned(), sending);
-        fx.now.push(Effect::CopyVolume {
-            volume: volume.to_owned(),
+        self.volumes.copies.sending.push(sending);
+        fx.now.push(Effect::Volume(VolumeEffect::Copy {
+            volumes,
             to: to.into_iter().collect(),
-            inside,
-        });
+            before,
+        }));
     }
 
-    /// A user wants a copy of a volume of this node on another one.
+    /// A user wants a copy of a volume of this node, with the rest of its group, on another node.
     pub(super) fn copy_volume(
         &mut self,
         volume: &str,
@@ -184,69 +203,65 @@ impl Engine {
         now: Time,
         fx: &mut Effects,
     ) -> Result<Reply, CommandError> {
-        let refused = |problem| Err(not_copied(volume, problem));
-        let me = self.gossip.me();
-        if self.volumes.home(volume) != Some(me) || to == me {
+        let refused = |problem: &str| Err(not_copied(volume, problem));
+        if !self.volumes.local.is_home(volume) || to == self.gossip.me() {
             return refused("its data is on another node, or is to stay where it is");
         }
-        if self.volumes.copies.sending.contains_key(volume) {
+        let volumes = self.volumes.group_of(volume);
+        if volumes.iter().any(|name| self.volumes.copies.is_busy(name)) {
             return refused("it is being copied already");
         }
-        let member = self.gossip.member(&to);
-        if !member.is_some_and(|member| takes_copies(&member, &JobSpec::default())) {
+        if let Some(reason) = volumes
+            .iter()
+            .find_map(|name| self.volumes.unavailable(name))
+        {
+            return refused(&reason);
+        }
+        if !self.takes_copies(&to, &[]) {
             return refused(
-                "the node is not there, drains, cannot write to its disk or is of an earlier version",
+                "the node is unreachable, drains, cannot write to its disk or is of an earlier version",
             );
         }
-        let mut users = self.volumes.copies.users.iter();
-        let inside = users.find_map(|job| {
-            let spec = self.host.spec(job)?;
-            let policy = spec.volume_copies.get(volume)?;
-            Inside::new(self.host.running(*job)?, &policy.before)
-        });
-        self.send_volume(volume, [to].into(), (false, inside), now, fx);
+        let users = self.host.volume_users();
+        self.send_volumes(volumes, ([to].into(), false), &users, now, fx);
         Ok(Reply::Done)
     }
 
-    /// A user has a volume of this node move to another one that has a copy. No task may use it meanwhile.
-    pub(super) fn give_volume(
+    /// Discards the copy in progress that includes this volume.
+    pub(super) fn cancel_copy(&mut self, volume: &str, reason: &str, fx: &mut Effects) {
+        let sending = self.volumes.copies.sending_mut(volume);
+        if let Some(sending) = sending.filter(|sending| sending.cancelled.is_none()) {
+            sending.cancelled = Some(reason.to_owned());
+            let volume = volume.to_owned();
+            fx.now
+                .push(Effect::Volume(VolumeEffect::CancelCopy { volume }));
+        }
+    }
+
+    /// The volumes have been read, and then checked. The copy counts only if they still had their data.
+    pub(super) fn volumes_captured(
         &mut self,
-        volume: &str,
-        to: NodeId,
+        checks: Vec<VolumeCheck>,
         now: Time,
         fx: &mut Effects,
-    ) -> Result<Reply, CommandError> {
-        let home = self.volumes.get(volume).cloned();
-        let mine = home.filter(|home| home.node == Some(self.gossip.me()));
-        let copy = self.volumes.copies.at(volume, to);
-        let (Some(home), Some(copy)) = (mine, copy) else {
-            return Err(not_copied(volume, "there is no copy of it on that node"));
-        };
-        if let Some(task) = self.host.user_of(volume) {
-            let volume = volume.to_owned();
-            return Err(CommandError::VolumeUsed { volume, task });
-        }
-        if copy.is_of(&home) {
-            let (_, _, mut ctx) = self.split(now, fx);
-            let (volume, term) = (home.volume, home.term);
-            ctx.send(to, JobMessage::TakeVolume { volume, term });
-        }
-        Ok(Reply::Done)
-    }
-
-    /// The driver has done something with a volume, or could not.
-    pub(super) fn volume_event(&mut self, event: VolumeEvent, now: Time, fx: &mut Effects) {
-        match event {
-            VolumeEvent::Copied { volume, to, copied } => {
-                self.volume_copied(&volume, to, copied, now, fx);
-            }
-            VolumeEvent::Unpacked { volume, problem } => {
-                self.volume_unpacked(&volume, problem, now, fx);
+    ) {
+        for check in checks {
+            let name = check.volume.clone();
+            let Some(sending) = self.volumes.copies.sending_mut(&name) else {
+                continue;
+            };
+            sending.is_captured = true;
+            let (begun, form) = (sending.begun, usize::from(check.in_engine));
+            self.judge_check(check, begun, now, fx);
+            let volume = self.volumes.local.all.get(&name);
+            if let Some(error) = volume.and_then(|volume| volume.checks[form].error.clone()) {
+                self.cancel_copy(&name, &error, fx);
             }
         }
     }
 
-    fn volume_copied(
+    /// A node has a volume, or not. Its copies are published when it has all volumes of the group.
+    pub(super) fn volume_copied(
         &mut self,
         volume: &str,
         to: NodeId,
@@ -254,259 +269,156 @@ impl Engine {
         now: Time,
         fx: &mut Effects,
     ) {
-        let Some(sending) = self.volumes.copies.sending.get_mut(volume) else {
+        let fixed = self.gossip.member(&to).and_then(|member| member.fixed);
+        let host = fixed.map(|fixed| fixed.name.clone()).unwrap_or_default();
+        let Some(sending) = self.volumes.copies.sending_mut(volume) else {
             return;
         };
-        if !sending.open.remove(&to) {
+        let Some(result) = sending.answer(volume, (to, &host), copied) else {
             return;
-        }
-        let (term, taken) = (sending.term, sending.taken);
-        let copy = |node, parts| VolumeCopy {
-            volume: volume.to_owned(),
-            term,
-            node,
-            host: String::new(),
-            taken,
-            parts,
         };
-        let mut news = Vec::new();
-        match copied {
-            Ok(parts) => {
-                let fixed = self.gossip.member(&to).and_then(|member| member.fixed);
-                let host = fixed.map(|fixed| fixed.name.clone()).unwrap_or_default();
-                news.push(VolumeCopy {
-                    host,
-                    ..copy(to, parts)
-                });
+        let (taken, is_final) = (sending.taken, sending.is_final);
+        let has_failed = sending.has_failed;
+        let names: Vec<String> = sending.terms.keys().cloned().collect();
+        let problem = result.as_ref().err();
+        for name in &names {
+            if !self.volumes.local.is_home(name) {
+                continue;
             }
-            Err(problem) => {
-                sending.alone = false;
-                let not_before = &mut self.volumes.copies.not_before;
-                not_before.insert(volume.to_owned(), now + AGAIN);
-                let detail = format!("volume {volume} is not copied: {problem}");
-                fx.now.push(told(EventKind::VolumeNotCopied, to, detail));
-            }
+            self.volumes.local.update(name, &mut fx.saves, |volume| {
+                if let Some(problem) = problem {
+                    volume.error = Some(format!("the copy to {host} failed: {problem}"));
+                    volume.retry = now + RETRY;
+                    return;
+                }
+                volume.is_urgent = false;
+                volume.error.take_if(|_| !has_failed);
+                if is_final {
+                    volume.record.copied.get_or_insert(taken);
+                }
+            });
         }
-        let sending = &mut self.volumes.copies.sending;
-        if let Some(done) = sending.remove(volume) {
-            if !done.open.is_empty() {
-                sending.insert(volume.to_owned(), done);
-            } else if done.alone {
-                let others = self.volumes.copies.of(volume);
-                let others = others.filter(|copy| copy.is_kept() && !done.to.contains(&copy.node));
-                news.extend(others.map(|other| copy(other.node, Vec::new())));
-            }
+        if let Some(problem) = problem {
+            let detail = format!("volume {} is not copied: {problem}", names.join(", "));
+            fx.now.push(report(EventKind::VolumeNotCopied, to, detail));
         }
+        let mut news = result.unwrap_or_default();
+        news.extend(self.finish_sending(volume));
         self.learn_copies(news, None, now, fx);
     }
 
-    /// Has copies take the place of homes that are out of sight for as long as the jobs for which this node acts allow.
-    fn replace_homes(&mut self, now: Time, fx: &mut Effects) {
-        let gossip = &self.gossip;
-        let me = gossip.me();
-        let is_there = |node: &NodeId| gossip.state(node).is_some_and(MemberState::is_live);
-        // On the smaller side of a partition no home is lost: the others go on with it.
-        let members = gossip
-            .members()
-            .filter(|member| member.state != MemberState::Left);
-        if 2 * gossip.live_count() < members.count() {
-            return;
-        }
-        let mut lost = Vec::new();
-        let mut away = std::mem::take(&mut self.volumes.copies.away);
-        away.retain(|node, _| !is_there(node));
-        for job in self.owner.jobs.values() {
-            let is_open = job.actor == me && !job.is_stopping() && !job.state.is_over();
-            if job.spec.volume_copies.is_empty() || !is_open || job.role.paused_until().is_some() {
-                continue;
+    /// Ends a copy that all targets have answered. Returns the removals of the copies that it replaces.
+    fn finish_sending(&mut self, volume: &str) -> Vec<VolumeCopy> {
+        let sending = &mut self.volumes.copies.sending;
+        let is_done = |s: &mut Sending| s.terms.contains_key(volume) && s.open.is_empty();
+        let Some(done) = sending.extract_if(.., is_done).next() else {
+            return Vec::new();
+        };
+        let mut removals = Vec::new();
+        for (name, term) in &done.terms {
+            if let Some(volume) = self.volumes.local.all.get_mut(name) {
+                volume.final_failed |= done.is_final && done.has_failed;
             }
-            let seen = job.owners.iter().filter(|node| is_there(node)).count();
-            for name in job.spec.binding_volumes() {
-                let Some(home) = self.volumes.get(name) else {
-                    continue;
-                };
-                // Of one that the view lacks nothing is known, unless the view has all.
-                let gone = home.node.filter(|node| {
-                    let state = gossip.state(node);
-                    state.map_or_else(|| gossip.sees_all(), |state| !state.is_live())
-                });
-                let policy = job.spec.volume_copies.get(name);
-                let lost_after = policy.and_then(|policy| policy.lost_after_ms);
-                let (Some(gone), Some(lost_after)) = (gone, lost_after) else {
-                    continue;
-                };
-                let since = *away.entry(gone).or_insert(now);
-                // The others may have more owners than this side.
-                if now.since(since) >= Duration::from_millis(lost_after)
-                    && 2 * seen >= job.owners.len()
-                    && let Some(copy) = self.volumes.copies.newest(home, is_there)
-                {
-                    lost.push((copy.node, home.volume.clone(), home.term));
-                }
+            let others = self.volumes.copies.of(name);
+            let others = others.filter(|copy| copy.is_kept() && !done.to.contains(&copy.node));
+            let others = others.filter(|_| done.replaces_others && !done.has_failed);
+            removals.extend(others.map(|copy| VolumeCopy {
+                term: *term,
+                taken: done.taken,
+                parts: Vec::new(),
+                ..copy.clone()
+            }));
+        }
+        removals
+    }
+
+    /// Reports once when a group has had writes without a copy for too long.
+    pub(super) fn watch_lateness(&mut self, group: &Group, now: Time, fx: &mut Effects) {
+        let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
+        let newest = self.holders(&group.volumes).into_values().max();
+        let newest = newest.unwrap_or_default();
+        let lacks_writes =
+            |volume: &&LocalVolume| volume.record.copied.is_none_or(|at| newest < at);
+        let written = self.volumes.members(group).filter(lacks_writes);
+        let since = written
+            .map(|volume| volume.record.written.max(newest))
+            .min();
+        let allowed = group.every + group.every.max(MIN_LATENESS);
+        let late = since.filter(|since| date.since(*since) > allowed);
+        let mut was_overdue = false;
+        for name in &group.volumes {
+            if let Some(volume) = self.volumes.local.all.get_mut(name) {
+                was_overdue |= std::mem::replace(&mut volume.is_overdue, late.is_some());
             }
         }
-        self.volumes.copies.away = away;
-        for (node, volume, term) in lost {
-            let (_, _, mut ctx) = self.split(now, fx);
-            ctx.send(node, JobMessage::TakeVolume { volume, term });
+        if let Some(since) = late.filter(|_| !was_overdue) {
+            let cause = self.copy_problem(group);
+            let detail = format!(
+                "the copy of volume {} on {} is overdue, with no copy of the writes of the last {}: {}",
+                group.volumes.join(", "),
+                self.gossip.my_fixed().name,
+                for_so_long(since, date),
+                cause.as_deref().unwrap_or("no copy has completed in time"),
+            );
+            fx.now
+                .push(report(EventKind::VolumeCopyOverdue, me, detail));
         }
     }
 
-    /// The copy of this node is to take the place of a volume.
-    fn take_volume(&mut self, from: NodeId, volume: &str, term: u32, now: Time, fx: &mut Effects) {
-        let me = self.gossip.me();
-        let Some(home) = self.volumes.get(volume).cloned() else {
-            return;
-        };
-        if home.term != term {
-            // Whoever asks has not heard of it.
-            let homes = vec![home];
-            let (_, _, mut ctx) = self.split(now, fx);
-            return ctx.send(from, JobMessage::Volumes(homes));
-        }
-        let is_given = home.node == Some(from);
-        let copies = &self.volumes.copies;
-        let is_busy = copies.taking.contains_key(volume)
-            || (copies.not_taken.contains_key(volume) && !is_given);
-        let copy = copies.at(volume, me).filter(|copy| copy.is_of(&home));
-        let (Some(copy), false) = (copy, is_busy) else {
-            return;
-        };
-        if !is_given && self.is_home_there(&home) {
-            return;
-        }
-        fx.now.push(Effect::UnpackVolume {
-            volume: volume.to_owned(),
-            parts: copy.parts.clone(),
-            aside: format!("{volume}.before-{}", term.saturating_add(1)),
-        });
-        let taking = Taking { term, is_given };
-        let copies = &mut self.volumes.copies;
-        copies.taking.insert(volume.to_owned(), taking);
+    /// Why a group has no current copies, if that is known.
+    pub(super) fn copy_problem(&self, group: &Group) -> Option<String> {
+        let mut members = self.gossip.members();
+        let has_target = members.any(|member| self.takes_copies(&member.node, &group.constraints));
+        let none = "no other node is reachable, takes tasks and meets the job's constraints";
+        let error = self.volumes.members(group).find_map(|v| v.error.clone());
+        (!has_target).then(|| none.to_owned()).or(error)
     }
 
-    fn is_home_there(&self, home: &VolumeHome) -> bool {
-        let state = home.node.and_then(|node| self.gossip.state(&node));
-        state.is_some_and(MemberState::is_live)
-    }
-
-    /// This node's copy of a volume is where tasks find it, or could not be put there.
-    fn volume_unpacked(
-        &mut self,
-        volume: &str,
-        problem: Option<String>,
-        now: Time,
-        fx: &mut Effects,
-    ) {
-        let me = self.gossip.me();
-        let Some(taking) = self.volumes.copies.taking.remove(volume) else {
-            return;
-        };
-        let home = self.volumes.get(volume).cloned();
-        let Some(home) = home.filter(|home| home.term == taking.term) else {
-            return;
-        };
-        let Some(copy) = self.volumes.copies.at(volume, me).cloned() else {
-            return;
-        };
-        if let Some(problem) = problem {
-            let detail = format!("the copy of volume {volume} cannot take its place: {problem}");
-            fx.now.push(told(EventKind::VolumeNotCopied, me, detail));
-            let not_taken = &mut self.volumes.copies.not_taken;
-            not_taken.insert(volume.to_owned(), now + AGAIN);
-            if taking.is_given {
-                // Its home learns by this that it keeps the volume.
-                let parts = Vec::new();
-                self.learn_copies(vec![VolumeCopy { parts, ..copy }], None, now, fx);
-            }
-            return;
-        }
-        if !taking.is_given && self.is_home_there(&home) {
-            return;
-        }
-        self.become_home(&home, &copy, taking.is_given, now, fx);
-    }
-
-    fn become_home(
-        &mut self,
-        home: &VolumeHome,
-        copy: &VolumeCopy,
-        is_given: bool,
-        now: Time,
-        fx: &mut Effects,
-    ) {
-        let me = self.gossip.me();
-        let host = self.gossip.my_fixed().name.clone();
-        let others = self.volumes.copies.of(&home.volume);
-        let others = others.filter(|other| other.is_of(home) && other.node != me);
-        let mut others: Vec<VolumeCopy> = others.cloned().collect();
-        let Some(news) = self.volumes.move_to((me, &host), &home.volume, now) else {
-            return;
-        };
-        let age = for_so_long(copy.taken, self.gossip.date_at(now));
-        let why = if is_given {
-            format!("{} gave it away", home.host)
-        } else {
-            format!("{} is lost; its data is {age} old", home.host)
-        };
-        let detail = format!("volume {} is on {host} from now on: {why}", home.volume);
-        fx.now.push(told(EventKind::VolumeMoved, me, detail));
-        let term = news.term;
-        self.spread_volumes(vec![news], None, now, fx);
-        // They are copies of this data as well.
-        others.iter_mut().for_each(|other| other.term = term);
-        self.learn_copies(others, None, now, fx);
-    }
-
-    /// Takes in what somebody says of copies.
-    pub(super) fn copies_message(
+    /// A peer's table of copies has this checksum.
+    pub(super) fn on_copies_sum(
         &mut self,
         from: NodeId,
-        message: JobMessage,
+        sum: StaticHash,
         now: Time,
         fx: &mut Effects,
     ) {
-        match message {
-            JobMessage::VolumeCopies(mut copies) => {
-                copies.truncate(MAX_TOLD);
-                self.learn_copies(copies, Some(from), now, fx);
-            }
-            JobMessage::VolumeCopiesSum(sum) => {
-                let copies = &self.volumes.copies;
-                let mine = copies.sum();
-                let all: Vec<VolumeCopy> = copies.iter().cloned().collect();
-                let (_, _, mut ctx) = self.split(now, fx);
-                if sum == mine {
-                    return;
-                }
-                if all.is_empty() {
-                    return ctx.send(from, JobMessage::VolumeCopiesSum(mine));
-                }
-                for chunk in all.chunks(MAX_TOLD) {
-                    ctx.send(from, JobMessage::VolumeCopies(chunk.to_vec()));
-                }
-            }
-            JobMessage::TakeVolume { volume, term } => {
-                self.take_volume(from, &volume, term, now, fx);
-            }
-            _ => {}
+        let mine = self.volumes.copies.sum();
+        if sum == mine {
+            return;
+        }
+        let all: Vec<VolumeCopy> = self.volumes.copies.iter().cloned().collect();
+        let (_, _, mut ctx) = self.split(now, fx);
+        if all.is_empty() {
+            return ctx.send(from, JobMessage::VolumeCopiesSum(mine));
+        }
+        for chunk in all.chunks(MAX_TOLD) {
+            ctx.send(from, JobMessage::VolumeCopies(chunk.to_vec()));
         }
     }
 
-    /// Takes in what is new of copies, saves it and passes it on.
-    fn learn_copies(
+    /// Takes in news of copies, saves it and passes it on.
+    pub(super) fn learn_copies(
         &mut self,
         mut news: Vec<VolumeCopy>,
         from: Option<NodeId>,
         now: Time,
         fx: &mut Effects,
     ) {
-        news.retain(|copy| self.volumes.learn_copy(copy));
+        let me = self.gossip.me();
+        let mut replaced = Vec::new();
+        news.retain(|copy| {
+            let before = self.volumes.copies.at(&copy.volume, me);
+            let before = before.filter(|_| copy.node == me).cloned();
+            let is_news = self.volumes.learn_copy(copy);
+            replaced.extend(before.filter(|_| is_news));
+            is_news
+        });
         if news.is_empty() {
             return;
         }
         fx.saves.extend(news.iter().map(saved::save_copy));
-        self.mind_copies_soon(now);
+        self.volumes.copies.keep_older(&replaced, &mut fx.saves);
+        self.mind_volumes_soon(now);
         let peers = self.peers_to_tell(from, knows_v4);
         let (_, _, mut ctx) = self.split(now, fx);
         for peer in peers {
@@ -515,41 +427,11 @@ impl Engine {
             }
         }
     }
-
-    /// A task runs here whose volumes may have to be copied.
-    pub(super) fn note_copied(&mut self, job: JobId, now: Time) {
-        let spec = self.host.spec(&job);
-        if spec.is_some_and(|spec| !spec.volume_copies.is_empty()) {
-            self.volumes.copies.users.insert(job);
-            self.mind_copies_soon(now);
-        }
-    }
 }
 
-/// Whether a node can have copies of the volumes of such tasks, and could run them.
-fn takes_copies(member: &Member<'_>, spec: &JobSpec) -> bool {
-    let fits = |fixed: &NodeStatic| {
-        let mut constraints = spec.constraints.iter();
-        knows_v4(fixed)
-            && fixed.storage_fault.is_none()
-            && constraints.all(|constraint| constraint.met_by(&fixed.labels))
-    };
-    member.state == MemberState::Alive && !member.load.draining && member.fixed.is_some_and(fits)
-}
-
-fn not_copied(volume: &str, problem: &str) -> CommandError {
+pub(super) fn not_copied(volume: &str, problem: &str) -> CommandError {
     CommandError::NotCopied {
         volume: volume.to_owned(),
         problem: problem.to_owned(),
     }
-}
-
-fn told(kind: EventKind, node: NodeId, detail: String) -> Effect {
-    Effect::Event(Event {
-        kind,
-        job: None,
-        task: None,
-        node: Some(node),
-        detail,
-    })
 }

@@ -3,16 +3,39 @@
 
 use std::time::Duration;
 
+use rand::RngExt;
 use starling_gossip::MemberState;
 use starling_wire::jobs::JobMessage;
+use starling_wire::volume_copies::MAX_TOLD;
 use starling_wire::volumes::MAX_HOMES;
 use starling_wire::{JobId, NodeId, NodeStatic, TaskId, Time, VolumeCopy, VolumeHome};
 
 use super::Engine;
-use crate::effect::{CommandError, Effects, Reply};
+use crate::effect::{CommandError, Effect, Effects, Event, EventKind, Reply};
+use crate::host::VolumeUsers;
+use crate::input::VolumeEvent;
 use crate::saved;
 use crate::versions::{knows_v2, knows_v4};
 use crate::volume_copies::VolumeCopies;
+
+/// Interval at which volumes are looked after while there is something to do.
+pub(super) const LOOK: Duration = Duration::from_secs(1);
+/// Delay before a failed operation is retried.
+pub(super) const RETRY: Duration = Duration::from_secs(30);
+/// Interval at which the tables are compared with those of a random peer.
+const COMPARE: Duration = Duration::from_secs(10);
+
+/// An event about a volume. It is logged as a warning, because each of them concerns the safety of data.
+pub(super) fn report(kind: EventKind, node: NodeId, detail: String) -> Effect {
+    tracing::warn!("{detail}");
+    Effect::Event(Event {
+        kind,
+        job: None,
+        task: None,
+        node: Some(node),
+        detail,
+    })
+}
 
 impl Engine {
     /// Which node has the data of which named volume. A volume without a node was given up.
@@ -30,25 +53,147 @@ impl Engine {
     ) {
         self.volumes.restore(homes);
         self.volumes.copies.restore(copies);
-        if !self.volumes.copies.is_empty() {
-            self.mind_copies_soon(now);
-        }
+        self.adopt_unrecorded_volumes(now, fx);
         let hosted: Vec<JobId> = self.host.hosted().map(|job| job.job).collect();
         for job in hosted {
             self.settle_volumes(job, false, now, fx);
-            self.note_copied(job, now);
+        }
+        // Tasks have run on, or have ended by themselves, while the daemon was down.
+        for spec in self.host.specs_of_surviving_tasks() {
+            self.begin_volume_use(&spec, now, fx);
+        }
+        if !self.volumes.copies.is_empty() || !self.volumes.local.all.is_empty() {
+            self.mind_volumes_soon(now);
+        }
+    }
+
+    pub(super) fn mind_volumes_soon(&mut self, now: Time) {
+        self.volumes.next.get_or_insert(now + LOOK);
+    }
+
+    /// Does what is due for volumes.
+    pub(super) fn mind_volumes(&mut self, now: Time, fx: &mut Effects) {
+        if self.volumes.next.is_none_or(|at| at > now) {
+            return;
+        }
+        self.volumes.next = None;
+        self.release_starts(&self.host.volume_users(), now, fx);
+        let users = self.host.volume_users();
+        self.check_volumes(&users, now, fx);
+        self.restore_lost_volumes(now);
+        self.begin_promotions(&users, now, fx);
+        self.send_tasks_home(&users, now, fx);
+        let groups = self.volumes.groups();
+        for group in &groups {
+            self.hand_over_group(group, now);
+            self.copy_group(group, &users, now, fx);
+            self.watch_lateness(group, now, fx);
+        }
+        self.continue_handovers(now, fx);
+        let has_copies = !groups.is_empty() || !self.volumes.copies.is_empty();
+        if has_copies {
+            self.replace_homes(now, fx);
+            self.compare_with_a_peer(now);
+        }
+        let me = self.gossip.me();
+        self.volumes.copies.expire(me, now, &mut fx.saves);
+        if has_copies || self.volumes.has_work() || !self.host.delayed_starts().is_empty() {
+            self.mind_volumes_soon(now);
+        }
+    }
+
+    /// Stops tasks whose copied volume has another home. They were told to stop when that became known, unless the
+    /// daemon ended in that moment.
+    fn send_tasks_home(&mut self, users: &VolumeUsers, now: Time, fx: &mut Effects) {
+        let users = users.values().flatten();
+        for user in users.filter(|user| !user.spec.volume_copies.is_empty()) {
+            if let Some(home) = self
+                .volumes
+                .elsewhere(&user.spec, self.gossip.me())
+                .cloned()
+            {
+                let (_, host, mut ctx) = self.split(now, fx);
+                host.follow_volume(user.task, &home, &mut ctx);
+            }
+        }
+    }
+
+    /// News may have reached only some nodes if its sender is gone, so tables are compared periodically.
+    fn compare_with_a_peer(&mut self, now: Time) {
+        let compared = &mut self.volumes.copies.compared;
+        if compared.is_some_and(|at| now.since(at) < COMPARE) {
+            return;
+        }
+        *compared = Some(now);
+        let others = self.gossip.members().filter(|member| member.linked);
+        let others: Vec<NodeId> = others.map(|member| member.node).collect();
+        if !others.is_empty() {
+            let at = self.rng.random_range(0..others.len());
+            self.volumes.uncompared.insert(others[at]);
+        }
+    }
+
+    /// Takes the driver's answer to a [`VolumeEffect`](crate::VolumeEffect).
+    pub(super) fn volume_event(&mut self, event: VolumeEvent, now: Time, fx: &mut Effects) {
+        match event {
+            VolumeEvent::Checked(check) => self.volume_checked(check, now, fx),
+            VolumeEvent::Captured(checks) => self.volumes_captured(checks, now, fx),
+            VolumeEvent::Copied { volume, to, copied } => {
+                self.volume_copied(&volume, to, copied, now, fx);
+            }
+            VolumeEvent::Unpacked { volume, problem } => {
+                self.volume_unpacked(&volume, problem, now, fx);
+            }
+            VolumeEvent::Cleared { volume, result } => {
+                self.volume_cleared(&volume, result, now, fx)
+            }
+        }
+        (self.volumes.next, self.touched) = (Some(now), true);
+    }
+
+    pub(super) fn volume_message(
+        &mut self,
+        from: NodeId,
+        message: JobMessage,
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        match message {
+            JobMessage::Volumes(homes) => self.on_volumes(from, homes, now, fx),
+            JobMessage::VolumesSum(sum) if sum == self.volumes.sum() => {}
+            JobMessage::VolumesSum(_) => self.on_volumes_differ(from, now, fx),
+            JobMessage::VolumeCopies(mut copies) => {
+                copies.truncate(MAX_TOLD);
+                self.learn_copies(copies, Some(from), now, fx);
+            }
+            JobMessage::VolumeCopiesSum(sum) => self.on_copies_sum(from, sum, now, fx),
+            JobMessage::TakeVolume { volume, term } => {
+                self.take_volume(from, (&volume, term), now, fx);
+            }
+            JobMessage::GiveVolumes(copies) => self.on_give_volumes(from, copies, now, fx),
+            JobMessage::VolumeUnavailable { volume, reason } => {
+                self.volumes.note_refusal(from, volume, reason, now);
+            }
+            _ => {}
         }
     }
 
     /// A task has started here. If it was heard meanwhile that its volume is elsewhere, it moves there.
     pub(super) fn use_volumes(&mut self, task: TaskId, now: Time, fx: &mut Effects) {
         self.settle_volumes(task.job, true, now, fx);
-        self.note_copied(task.job, now);
         let spec = self.host.spec(&task.job);
         let home = spec.and_then(|spec| self.volumes.elsewhere(&spec, self.gossip.me()).cloned());
         if let Some(home) = home {
             let (_, host, mut ctx) = self.split(now, fx);
             host.follow_volume(task, &home, &mut ctx);
+        }
+    }
+
+    /// A task is about to end: the state in which it leaves its volumes is recorded at once.
+    pub(super) fn note_volume_task_end(&mut self, task: TaskId, now: Time) {
+        let spec = self.host.spec(&task.job);
+        if spec.is_some_and(|spec| spec.named_volumes().next().is_some()) {
+            self.volumes.next = Some(now);
         }
     }
 
@@ -66,6 +211,7 @@ impl Engine {
             .filter_map(|name| volumes.settle(name, host, made))
             .collect();
         self.spread_volumes(news, None, now, fx);
+        self.volumes.local.note_usage(&spec, &mut fx.saves);
     }
 
     /// A user gives up the data of a volume.
@@ -86,6 +232,21 @@ impl Engine {
             (Some(_), Some(task)) => return Err(CommandError::VolumeUsed { volume, task }),
             (Some(span), None) => self.volumes.reserve(volume, now, span),
         }
+        Ok(Reply::Done)
+    }
+
+    /// A user is about to replace the data of a volume.
+    pub(super) fn vacate_volume(
+        &mut self,
+        volume: String,
+        span: Duration,
+        now: Time,
+        fx: &mut Effects,
+    ) -> Result<Reply, CommandError> {
+        self.cancel_copy(&volume, "its data is being replaced", fx);
+        let (_, host, mut ctx) = self.split(now, fx);
+        host.vacate_volume(&volume, "its data is being replaced", &mut ctx);
+        self.volumes.reserve(volume, now, span);
         Ok(Reply::Done)
     }
 
@@ -166,6 +327,7 @@ impl Engine {
         fx.saves.extend(news.iter().map(saved::save_volume));
         let dropped = self.volumes.copies.take_dropped().into_iter();
         fx.saves.extend(dropped.map(saved::forget_copy));
+        self.follow_homes(&news, now, fx);
         let (owner, _, mut ctx) = self.split(now, fx);
         owner.on_volume_news(&news, &mut ctx);
         let peers = self.peers_to_tell(from, knows_v2);

@@ -146,7 +146,8 @@ impl Host {
             }
             return Err(Refusal::Full);
         }
-        if ctx.volumes.is_reserved(spec, ctx.now)
+        if Self::lacks_volume(owner, spec, ctx)
+            || ctx.volumes.is_reserved(spec, ctx.now)
             || self.held.len() >= MAX_HELD
             || !spec.need.fits(&self.free_for(owner, &fixed.capacity))
             || self.ports.taken(&spec.required_ports()) != 0
@@ -199,13 +200,14 @@ impl Host {
         if leases {
             return self.seek_lease(task, ctx.now);
         }
-        ctx.fx.now.push(Effect::Start {
+        let start = Effect::Start {
             task,
             epoch,
             spec: Arc::clone(spec),
             note,
             lease: None,
-        });
+        };
+        self.start(start, ctx);
     }
 
     /// Begins to stop a placement.

@@ -126,8 +126,7 @@ impl Host {
             if waits {
                 self.start_leased(*task, until, ctx);
             } else {
-                let (task, epoch) = (*task, *epoch);
-                ctx.fx.now.push(Effect::Lease { task, epoch, until });
+                self.extend_lease(*task, *epoch, until, ctx);
             }
         }
     }
@@ -163,13 +162,14 @@ impl Host {
         held.advance(Stage::Starting);
         held.since = ctx.now;
         let row = held.row(entry.owners.clone());
-        ctx.fx.now.push(Effect::Start {
+        let start = Effect::Start {
             task,
             epoch: held.epoch,
             spec,
             note: codec::encode(&row),
             lease: Some(until),
-        });
+        };
+        self.start(start, ctx);
     }
 
     /// Writes down when a placement began to run.

@@ -357,13 +357,14 @@ impl Host {
             let owners = job.map(|entry| entry.owners.clone());
             let held = self.held.get(&task);
             let row = held.map(|held| held.row(owners.unwrap_or_default()));
-            ctx.fx.now.push(Effect::Start {
+            let start = Effect::Start {
                 task,
                 epoch,
                 spec,
                 note: row.map_or_else(Vec::new, |row| codec::encode(&row)),
                 lease: None,
-            });
+            };
+            self.start(start, ctx);
         }
     }
 }

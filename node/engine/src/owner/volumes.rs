@@ -174,7 +174,13 @@ impl Owner {
                 let name = name.or_else(known).unwrap_or("another node");
                 match member.map(|member| (member.state, member.since)) {
                     Some((MemberState::Alive, _)) => {
-                        format!("{otherwise}: {name}, which has its volume {volume}")
+                        let mut names = spec.binding_volumes();
+                        match names.find_map(|v| Some((v, ctx.volumes.refusal(v, ctx.now)?))) {
+                            Some((volume, reason)) => {
+                                format!("its volume {volume} on {name}: {reason}")
+                            }
+                            None => format!("{otherwise}: {name}, which has its volume {volume}"),
+                        }
                     }
                     Some((MemberState::Left, _)) => {
                         format!("{name}, which has its volume {volume} and has left the cluster")

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bollard::errors::Error;
 use bollard::models::{ContainerCreateBody, HostConfig};
 use bollard::query_parameters::{
-    CreateContainerOptions, CreateImageOptions, DownloadFromContainerOptions,
+    CreateContainerOptions, CreateImageOptions, DownloadFromContainerOptions, ListVolumesOptions,
     RemoveContainerOptions, RemoveImageOptions, RemoveVolumeOptions, UploadToContainerOptions,
 };
 use bollard::{body_full, body_try_stream};
@@ -31,6 +31,9 @@ const EMPTY_IMAGE: (&str, &str) = ("starling-volume", "empty");
 const END: usize = 1024;
 /// How long an engine may take to read all of one.
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
+/// How often the removal of a volume that is still in use is retried, and the pause between tries.
+const REMOVAL_TRIES: u32 = 20;
+const REMOVAL_PAUSE: Duration = Duration::from_millis(250);
 
 /// A container that leads to a volume; it goes with this.
 struct Way {
@@ -44,13 +47,15 @@ impl Way {
     async fn open(
         engine: Arc<Engine>,
         (volume, node): (&str, &str),
-        turn: OwnedMutexGuard<()>,
+        turn: Option<OwnedMutexGuard<()>>,
     ) -> Result<Self, Error> {
         let short: String = node.chars().take(12).collect();
+        // A second container works during the turn of the first.
+        let suffix = if turn.is_some() { "" } else { "-target" };
         let way = Self {
-            container: format!("starling-volume-{short}"),
+            container: format!("starling-volume-{short}{suffix}"),
             engine,
-            turn: Some(turn),
+            turn,
         };
         // One that an earlier daemon has left.
         remove(&way.engine, &way.container).await;
@@ -150,7 +155,7 @@ impl Containers {
         let engine = self.volume_engine()?;
         let engine = engine.ok_or_else(|| self.shared.why_none())?;
         let turn = Arc::clone(&self.shared.volumes).lock_owned().await;
-        let way = Way::open(engine, (volume, &self.shared.node), turn).await;
+        let way = Way::open(engine, (volume, &self.shared.node), Some(turn)).await;
         way.map_err(|error| in_words(&error))
     }
 
@@ -165,6 +170,69 @@ impl Containers {
             Err(error) if is_missing(&error) => Ok(None),
             Err(error) => Err(in_words(&error)),
         }
+    }
+
+    /// Whether a volume's data is in its folder even while no container uses it. That is not so for NFS, bind and
+    /// plugin volumes, which the engine mounts on demand.
+    pub async fn is_plain_volume(&self, name: &str) -> Result<bool, String> {
+        let engine = self.volume_engine()?;
+        let engine = engine.ok_or_else(|| self.shared.why_none())?;
+        let volume = engine.docker.inspect_volume(name).await;
+        let volume = volume.map_err(|error| in_words(&error))?;
+        Ok(volume.driver == "local" && volume.options.is_empty())
+    }
+
+    /// The names of the engine's volumes.
+    pub async fn volume_names(&self) -> Result<Vec<String>, String> {
+        let Some(engine) = self.volume_engine()? else {
+            return Ok(Vec::new());
+        };
+        let listed = engine.docker.list_volumes(None::<ListVolumesOptions>).await;
+        let volumes = listed.map_err(|error| in_words(&error))?.volumes;
+        Ok(volumes.into_iter().flatten().map(|v| v.name).collect())
+    }
+
+    /// Gives a volume another name that is not in use. Engines cannot rename, so the data is copied. After an error
+    /// the volume is unchanged.
+    pub async fn rename_volume(&self, from: &str, to: &str) -> Result<(), String> {
+        let renamed = match self.duplicate_volume(from, to).await {
+            Ok(()) => self.remove_volume_soon(from).await,
+            failed => failed,
+        };
+        if renamed.is_err()
+            && let Err(error) = self.remove_volume_soon(to).await
+        {
+            tracing::warn!(volume = to, %error, "an incomplete volume cannot be removed");
+        }
+        renamed
+    }
+
+    /// Removes a volume as soon as the containers that were just using it are gone.
+    pub async fn remove_volume_soon(&self, name: &str) -> Result<(), String> {
+        for _ in 0..REMOVAL_TRIES {
+            if self.remove_volume(name).await.is_ok() {
+                return Ok(());
+            }
+            sleep(REMOVAL_PAUSE).await;
+        }
+        self.remove_volume(name).await
+    }
+
+    async fn duplicate_volume(&self, from: &str, to: &str) -> Result<(), String> {
+        let source = self.way_to(from).await?;
+        let target = Way::open(Arc::clone(&source.engine), (to, &self.shared.node), None).await;
+        let target = target.map_err(|error| in_words(&error))?;
+        let docker = source.engine.docker.clone().with_timeout(LONGEST);
+        let path = format!("/{VOLUME_ROOT}");
+        let download = Some(DownloadFromContainerOptions { path });
+        let archive = docker.download_from_container(&source.container, download);
+        let archive = body_try_stream(archive.map_err(std::io::Error::other));
+        let upload = Some(UploadToContainerOptions {
+            path: "/".to_owned(),
+            ..UploadToContainerOptions::default()
+        });
+        let copied = docker.upload_to_container(&target.container, upload, archive);
+        copied.await.map_err(|error| in_words(&error))
     }
 
     /// Removes a volume with its data, if there is one. The engine refuses while a container has it.

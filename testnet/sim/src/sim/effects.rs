@@ -67,12 +67,9 @@ impl World {
                         }
                     }
                 }
-                Effect::CopyVolume { volume, to, .. } => self.copy_volume(at, &volume, to),
-                Effect::UnpackVolume {
-                    volume,
-                    parts,
-                    aside,
-                } => self.unpack_volume(at, volume, &parts, aside),
+                Effect::Volume(effect) => self.change_volumes(at, effect),
+                #[allow(deprecated)] // The engine never emits them.
+                Effect::CopyVolume { .. } | Effect::UnpackVolume { .. } => {}
                 Effect::Reply { request, reply } => self.replied(request, reply),
                 Effect::Confirm(job) => {
                     self.push(self.now, at, What::Input(Box::new(Input::Durable(job))));

@@ -1,0 +1,340 @@
+//! Less data never replaces more. The home checks a volume before a task starts, while tasks run and with each copy. A
+//! former home sets its data aside.
+
+use std::time::Duration;
+
+use starling_wire::{JobSpec, Time, VolumeHome};
+
+use super::Engine;
+use super::volumes::{LOOK, RETRY, report};
+use crate::effect::{CommandError, Effect, Effects, EventKind, Reply, VolumeEffect};
+use crate::host::VolumeUsers;
+use crate::input::VolumeCheck;
+use crate::saved::volumes as rows;
+use crate::volume_data::{LocalVolume, Seen};
+use crate::volume_groups::is_pinned;
+
+/// Interval between checks of a volume that is in use, or whose data is lost.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum time that a task waits for a capture of its volumes. After that the copy is cancelled.
+const CAPTURE_WAIT: Duration = Duration::from_secs(5);
+/// Size of the archive of an empty volume: one header and the end marker.
+const EMPTY_ARCHIVE: u64 = 1_536;
+
+/// Whether a task may start.
+enum Gate {
+    Open,
+    Wait,
+    Refuse(String),
+}
+
+impl Engine {
+    /// Creates the records of volumes that an earlier version left without one. Copies and held tasks show that data
+    /// must exist.
+    pub(super) fn adopt_unrecorded_volumes(&mut self, now: Time, fx: &mut Effects) {
+        let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
+        let homes = self.volumes.iter().filter(|home| home.node == Some(me));
+        let homes = homes.filter(|home| !self.volumes.local.is_home(&home.volume));
+        for home in homes.cloned().collect::<Vec<_>>() {
+            let mut seen = [None; 2];
+            let mut expect = |in_engine: bool, has_data| {
+                seen[usize::from(in_engine)] = Some(Seen {
+                    exists: true,
+                    has_data,
+                    identity: None,
+                });
+            };
+            let specs = self.host.hosted().filter_map(|job| job.spec);
+            for spec in specs.filter(|spec| spec.kept_volumes().any(|name| name == home.volume)) {
+                expect(spec.container.is_some(), false);
+            }
+            let copy = self.volumes.copies.newest(&home, |_| true);
+            for part in copy.iter().flat_map(|copy| &copy.parts) {
+                expect(part.in_engine, part.size > EMPTY_ARCHIVE);
+            }
+            let local = &mut self.volumes.local;
+            local.update(&home.volume, &mut fx.saves, |volume| {
+                let record = &mut volume.record;
+                (record.term, record.seen, record.written) = (Some(home.term), seen, date);
+            });
+        }
+    }
+
+    /// Updates the local records after volumes have got new homes.
+    pub(super) fn follow_homes(&mut self, news: &[VolumeHome], now: Time, fx: &mut Effects) {
+        let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
+        for home in news {
+            let is_home = home.node == Some(me);
+            if !is_home && !self.volumes.local.is_home(&home.volume) {
+                continue;
+            }
+            let mut specs = self.host.hosted().filter_map(|job| job.spec);
+            let has_pinned_job = specs
+                .any(|spec| is_pinned(spec) && spec.kept_volumes().any(|name| name == home.volume));
+            drop(specs);
+            let local = &mut self.volumes.local;
+            local.update(&home.volume, &mut fx.saves, |volume| {
+                let term = is_home.then_some(home.term);
+                let before = std::mem::replace(&mut volume.record.term, term);
+                if is_home {
+                    return volume.accept(now, date);
+                }
+                // A job that names its node keeps that node's data, whichever node is the home.
+                let is_tie = before == Some(home.term);
+                volume.record.invalid = !(has_pinned_job || (is_tie && volume.record.pinned));
+                (volume.error, volume.retry) = (None, Time::ZERO);
+            });
+            self.volumes.release(&home.volume);
+            self.volumes.local.prune_usages(&mut fx.saves);
+            self.volumes.next = Some(now);
+        }
+    }
+
+    /// Marks the volumes of a job as written.
+    pub(super) fn begin_volume_use(&mut self, spec: &JobSpec, now: Time, fx: &mut Effects) {
+        let date = self.gossip.date_at(now);
+        for name in spec.kept_volumes() {
+            self.volumes.local.update(name, &mut fx.saves, |volume| {
+                volume.begin_use(spec.container.is_some(), date);
+                volume.record.pinned = is_pinned(spec);
+            });
+            if let Some(sending) = self.volumes.copies.sending_mut(name) {
+                sending.is_final = false;
+            }
+        }
+    }
+
+    /// Starts the tasks that wait for their volumes, or gives them back to their owners.
+    pub(super) fn release_starts(&mut self, users: &VolumeUsers, now: Time, fx: &mut Effects) {
+        for (task, spec, since) in self.host.delayed_starts() {
+            let mut gate = Gate::Open;
+            for name in spec.kept_volumes() {
+                let next = self.gate(name, (&spec, since), users, now, fx);
+                if !matches!((&gate, &next), (Gate::Refuse(_), _) | (_, Gate::Open)) {
+                    gate = next;
+                }
+            }
+            let refusal = match gate {
+                Gate::Wait => continue,
+                Gate::Refuse(reason) => Some(reason),
+                Gate::Open => {
+                    self.begin_volume_use(&spec, now, fx);
+                    None
+                }
+            };
+            let (_, host, mut ctx) = self.split(now, fx);
+            host.release_start(task, refusal, &mut ctx);
+        }
+    }
+
+    fn gate(
+        &mut self,
+        name: &str,
+        (spec, since): (&JobSpec, Time),
+        users: &VolumeUsers,
+        now: Time,
+        fx: &mut Effects,
+    ) -> Gate {
+        if let Some(reason) = self.volumes.unavailable(name) {
+            return Gate::Refuse(format!("its volume {name} is unavailable: {reason}"));
+        }
+        if let Some(home) = self.volumes.elsewhere(spec, self.gossip.me()) {
+            return Gate::Refuse(format!("its volume {} is on {}", home.volume, home.host));
+        }
+        let Some(volume) = self.volumes.local.all.get_mut(name) else {
+            return Gate::Open;
+        };
+        if volume.is_clearing || (volume.record.invalid && !users.contains_key(name)) {
+            return Gate::Wait;
+        }
+        let in_engine = spec.container.is_some();
+        let form = usize::from(in_engine);
+        if volume.record.term.is_some() && volume.record.seen[form].is_some() {
+            let checks = &volume.checks[form];
+            if checks.last.is_none_or(|begun| begun < since) {
+                begin_check(name, volume, in_engine, now, fx);
+                return Gate::Wait;
+            }
+            if let Some(error) = &checks.error {
+                return Gate::Refuse(format!("its volume {name} cannot be checked: {error}"));
+            }
+        }
+        let sending = self.volumes.copies.sending_mut(name);
+        if sending.is_some_and(|sending| sending.is_capturing()) {
+            if now.since(since) < CAPTURE_WAIT {
+                return Gate::Wait;
+            }
+            self.cancel_copy(name, "a task started during the copy", fx);
+        }
+        Gate::Open
+    }
+
+    /// Notes which volumes are in use, begins the checks that are due, and sets stale data aside.
+    pub(super) fn check_volumes(&mut self, users: &VolumeUsers, now: Time, fx: &mut Effects) {
+        let names: Vec<String> = self.volumes.local.all.keys().cloned().collect();
+        for name in names {
+            let is_changing = self.volumes.is_reserved_volume(&name, now)
+                || self.volumes.copies.promotion(&name).is_some();
+            let aside = self.volumes.aside_name(&name);
+            let Some(volume) = self.volumes.local.all.get_mut(&name) else {
+                continue;
+            };
+            let in_use = users.contains_key(&name);
+            if volume.in_use && !in_use {
+                volume.idle_since = now;
+            }
+            volume.in_use = in_use;
+            if is_changing || volume.is_clearing {
+                continue;
+            }
+            if volume.record.term.is_some() {
+                for in_engine in [false, true] {
+                    if is_check_due(volume, in_engine, now) {
+                        begin_check(&name, volume, in_engine, now, fx);
+                    }
+                }
+            } else if !in_use && !volume.record.invalid {
+                self.volumes.local.all.remove(&name);
+                fx.saves.push(rows::save_record(&name, None));
+            } else if !in_use && volume.retry <= now {
+                volume.is_clearing = true;
+                let aside = Some(aside);
+                let clear = VolumeEffect::Clear {
+                    volume: name,
+                    aside,
+                };
+                fx.now.push(Effect::Volume(clear));
+            }
+        }
+    }
+
+    /// Takes the answer to [`VolumeEffect::Check`].
+    pub(super) fn volume_checked(&mut self, check: VolumeCheck, now: Time, fx: &mut Effects) {
+        let volume = self.volumes.local.all.get_mut(&check.volume);
+        let checks = volume.map(|volume| &mut volume.checks[usize::from(check.in_engine)]);
+        if let Some(begun) = checks.and_then(|checks| checks.pending.take()) {
+            self.judge_check(check, begun, now, fx);
+        }
+    }
+
+    /// Compares the result of a check with the record. Tasks stop if the data is lost.
+    pub(super) fn judge_check(
+        &mut self,
+        check: VolumeCheck,
+        begun: Time,
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        let name = check.volume.clone();
+        if !self.volumes.local.is_home(&name) || self.volumes.copies.promotion(&name).is_some() {
+            return;
+        }
+        let has_copies = self.volumes.copies_of(&name).next().is_some();
+        let faults = self.volumes.local.update(&name, &mut fx.saves, |volume| {
+            let before = volume.fault();
+            volume.checked(check, begun, has_copies);
+            (before, volume.fault())
+        });
+        let (me, host) = (self.gossip.me(), &self.gossip.my_fixed().name);
+        match faults {
+            (None, Some(fault)) => {
+                let reason = self.volumes.unavailable(&name).unwrap_or_default();
+                let detail = format!("volume {name} on {host} is unavailable: {reason}");
+                fx.now.push(report(EventKind::VolumeDataLost, me, detail));
+                self.cancel_copy(&name, fault.text(), fx);
+                let (_, host, mut ctx) = self.split(now, fx);
+                host.vacate_volume(&name, fault.text(), &mut ctx);
+            }
+            (Some(_), None) => {
+                let detail = format!("the data of volume {name} is back on {host}");
+                fx.now.push(report(EventKind::VolumeRestored, me, detail));
+                self.host.volume_freed();
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes the answer to [`VolumeEffect::Clear`].
+    pub(super) fn volume_cleared(
+        &mut self,
+        name: &str,
+        result: Result<Vec<String>, String>,
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        let (me, host) = (self.gossip.me(), &self.gossip.my_fixed().name);
+        let Some(volume) = self.volumes.local.all.get_mut(name) else {
+            return;
+        };
+        volume.is_clearing = false;
+        match result {
+            Ok(leftovers) => {
+                self.volumes.local.all.remove(name);
+                fx.saves.push(rows::save_record(name, None));
+                for leftover in leftovers {
+                    let detail = format!(
+                        "{host} is no longer the home of volume {name}, and keeps its old data as {leftover}"
+                    );
+                    fx.now.push(report(EventKind::VolumeSetAside, me, detail));
+                }
+                self.host.volume_freed();
+            }
+            Err(error) => {
+                let error = format!("its old data on {host} cannot be set aside: {error}");
+                tracing::warn!(volume = name, %error, "stale volume data remains");
+                (volume.error, volume.retry) = (Some(error), now + RETRY);
+            }
+        }
+    }
+
+    /// A user declares the data on this node to be the volume.
+    pub(super) fn adopt_volume(
+        &mut self,
+        name: &str,
+        now: Time,
+        fx: &mut Effects,
+    ) -> Result<Reply, CommandError> {
+        if self.volumes.is_changing(name) {
+            return Err(CommandError::Volume {
+                volume: name.to_owned(),
+                problem: "its data on this node is being replaced; retry in a moment".to_owned(),
+            });
+        }
+        self.cancel_copy(name, "its data was replaced", fx);
+        if self.volumes.local.is_home(name) {
+            let date = self.gossip.date_at(now);
+            let local = &mut self.volumes.local;
+            local.update(name, &mut fx.saves, |volume| volume.accept(now, date));
+        } else {
+            self.become_home(name, "a user adopted the data there", now, fx);
+        }
+        self.host.volume_freed();
+        self.volumes.next = Some(now);
+        Ok(Reply::Done)
+    }
+}
+
+fn is_check_due(volume: &LocalVolume, in_engine: bool, now: Time) -> bool {
+    let form = usize::from(in_engine);
+    let (Some(seen), checks) = (volume.record.seen[form], &volume.checks[form]) else {
+        return false;
+    };
+    let Some(last) = checks.last else {
+        return true;
+    };
+    // The first task creates the volume, and its identity is recorded right after that.
+    let interval = if seen.exists { CHECK_INTERVAL } else { LOOK };
+    let is_watched = checks.was_used || checks.fault.is_some();
+    let has_ended = checks.was_used && !volume.in_use && last < volume.idle_since;
+    has_ended || (is_watched && now.since(last) >= interval)
+}
+
+fn begin_check(name: &str, volume: &mut LocalVolume, in_engine: bool, now: Time, fx: &mut Effects) {
+    let checks = &mut volume.checks[usize::from(in_engine)];
+    if checks.pending.is_none() {
+        checks.pending = Some(now);
+        let volume = name.to_owned();
+        let check = VolumeEffect::Check { volume, in_engine };
+        fx.now.push(Effect::Volume(check));
+    }
+}

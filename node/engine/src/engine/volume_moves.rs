@@ -1,0 +1,249 @@
+//! When a group of volumes changes its home: the owner of a job declares the home lost, or the home hands it over.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use starling_gossip::MemberState;
+use starling_wire::jobs::JobMessage;
+use starling_wire::{JobSpec, NodeId, Time, VolumeCopy, VolumeHome};
+
+use super::Engine;
+use super::volume_copies::not_copied;
+use super::volumes::{RETRY, report};
+use crate::effect::{CommandError, Effects, EventKind, Reply};
+use crate::saved::volumes as rows;
+use crate::versions::knows_v7;
+use crate::volume_copies::Handover;
+use crate::volume_groups::Group;
+
+/// Interval at which a handover is requested again.
+const RESEND: Duration = Duration::from_secs(5);
+/// How long no task may use a volume after such a request: the other node may be promoting its copy.
+const RESERVED: Duration = Duration::from_secs(60);
+
+impl Engine {
+    pub(super) fn is_live(&self, node: &NodeId) -> bool {
+        self.gossip.state(node).is_some_and(MemberState::is_live)
+    }
+
+    /// Has copies promoted whose homes are unreachable for as long as the jobs that this node acts for allow.
+    pub(super) fn replace_homes(&mut self, now: Time, fx: &mut Effects) {
+        let gossip = &self.gossip;
+        // On the smaller side of a partition no home is lost: the other side continues with it.
+        let members = gossip.members();
+        let members = members.filter(|member| member.state != MemberState::Left);
+        let mut away = std::mem::take(&mut self.volumes.copies.away);
+        away.retain(|node, _| !self.is_live(node));
+        let is_minority = 2 * gossip.live_count() < members.count();
+        let mut requests = Vec::new();
+        for job in self.owner.jobs.values().filter(|_| !is_minority) {
+            let policies = job.spec.volume_copies.values();
+            let Some(lost_after) = policies.filter_map(|policy| policy.lost_after_ms).max() else {
+                continue;
+            };
+            let is_open = job.actor == gossip.me() && !job.is_stopping() && !job.state.is_over();
+            if !is_open || job.role.paused_until().is_some() {
+                continue;
+            }
+            let mut lost = Vec::new();
+            let mut is_due = true;
+            for home in job
+                .spec
+                .binding_volumes()
+                .filter_map(|n| self.volumes.get(n))
+            {
+                // A node that the view lacks is only known to be gone if the view is complete.
+                let gone = home.node.filter(|node| {
+                    let state = gossip.state(node);
+                    state.map_or_else(|| gossip.sees_all(), |state| !state.is_live())
+                });
+                if let Some(gone) = gone {
+                    let since = *away.entry(gone).or_insert(now);
+                    is_due &= now.since(since) >= Duration::from_millis(lost_after);
+                    lost.push(home);
+                }
+            }
+            // The other side may have more owners than this one.
+            let seen = job.owners.iter().filter(|node| self.is_live(node)).count();
+            if is_due
+                && 2 * seen >= job.owners.len()
+                && let Some(node) = self.successor(&job.spec, &lost)
+            {
+                requests.extend(lost.iter().map(|h| (node, h.volume.clone(), h.term)));
+            }
+        }
+        self.volumes.copies.away = away;
+        for (node, volume, term) in requests {
+            let (_, _, mut ctx) = self.split(now, fx);
+            ctx.send(node, JobMessage::TakeVolume { volume, term });
+        }
+    }
+
+    /// The one node that is to take all lost volumes of a job. None if one of them has no reachable copy.
+    fn successor(&self, spec: &JobSpec, lost: &[&VolumeHome]) -> Option<NodeId> {
+        let mut holders: BTreeMap<NodeId, (usize, Time)> = BTreeMap::new();
+        for home in lost {
+            self.volumes
+                .copies
+                .newest(home, |node| self.is_live(node))?;
+            let copies = self.volumes.copies_of(&home.volume);
+            for copy in copies.filter(|copy| self.is_live(&copy.node)) {
+                let (count, taken) = holders.entry(copy.node).or_insert((0, copy.taken));
+                (*count, *taken) = (*count + 1, copy.taken.min(*taken));
+            }
+        }
+        // Since version 7 a node fetches the copies that it lacks.
+        let can_take = |node: &NodeId| {
+            let has_all = holders.get(node).is_some_and(|(n, _)| *n == lost.len());
+            self.is_live(node) && (has_all || self.is_v7(node))
+        };
+        // If some volumes of the job are promoted already, the others follow them.
+        let mut homes = spec.binding_volumes().filter_map(|n| self.volumes.home(n));
+        let best = holders.iter().filter(|(node, _)| can_take(node));
+        let best = best.max_by_key(|(node, rank)| (**rank, **node));
+        homes.find(can_take).or(best.map(|(node, _)| *node))
+    }
+
+    fn is_v7(&self, node: &NodeId) -> bool {
+        let fixed = self.gossip.member(node).and_then(|member| member.fixed);
+        fixed.is_some_and(knows_v7)
+    }
+
+    /// This node begins or ends draining. Its volumes are copied at once, and move if the drain has a deadline.
+    pub(super) fn drain_volumes(&mut self, on: bool, moves: bool, now: Time, fx: &mut Effects) {
+        let local = &mut self.volumes.local;
+        if local.hands_over != (on && moves) {
+            local.hands_over = on && moves;
+            fx.saves.push(rows::save_hands_over(on && moves));
+        }
+        for volume in local.all.values_mut().filter(|volume| on && volume.in_use) {
+            volume.is_urgent = true;
+        }
+        if !local.all.is_empty() {
+            self.volumes.next = Some(now);
+        }
+    }
+
+    /// Begins to hand a group over if this node drains, no task uses it, and another node has all its writes.
+    pub(super) fn hand_over_group(&mut self, group: &Group, now: Time) {
+        if !self.volumes.local.hands_over || !group.is_movable || self.host.is_leaving() {
+            return;
+        }
+        let is_busy = |name: &String| {
+            self.volumes.copies.is_busy(name)
+                || self.volumes.unavailable(name).is_some()
+                || self.host.user_of(name).is_some()
+        };
+        let has_all = |taken: Time| {
+            let mut volumes = self.volumes.members(group);
+            volumes.all(|v| v.retry <= now && v.record.copied.is_some_and(|at| taken >= at))
+        };
+        let holders = self.holders(&group.volumes).into_iter();
+        let mut holders = holders
+            .filter(|(node, taken)| has_all(*taken) && self.takes_copies(node, &group.constraints));
+        let to = holders.next().map(|(node, _)| node);
+        drop(holders);
+        if let Some(to) = to.filter(|_| !group.volumes.iter().any(is_busy)) {
+            self.volumes.copies.handovers.push(Handover {
+                volumes: group.volumes.clone(),
+                to,
+                next: now,
+            });
+        }
+    }
+
+    /// Repeats the requests of handovers, and ends those that are complete or have failed. A handover outlasts its
+    /// drain, because the other node may be promoting its copy already.
+    pub(super) fn continue_handovers(&mut self, now: Time, fx: &mut Effects) {
+        for mut handover in std::mem::take(&mut self.volumes.copies.handovers) {
+            let (volumes, to) = (&handover.volumes, handover.to);
+            if !volumes.iter().all(|name| self.volumes.local.is_home(name)) {
+                continue;
+            }
+            let copies = self.copies_at(volumes, to).filter(|_| self.is_live(&to));
+            let Some(copies) = copies else {
+                let error = "the next home became unreachable or could not unpack its copy";
+                for name in volumes {
+                    self.volumes.local.update(name, &mut fx.saves, |volume| {
+                        (volume.error, volume.retry) = (Some(error.to_owned()), now + RETRY);
+                    });
+                }
+                let detail = format!("volume {} is not moved: {error}", volumes.join(", "));
+                fx.now.push(report(EventKind::VolumeNotCopied, to, detail));
+                continue;
+            };
+            if handover.next <= now {
+                handover.next = now + RESEND;
+                self.request_handover(copies, to, now, fx);
+            }
+            self.volumes.copies.handovers.push(handover);
+        }
+    }
+
+    /// The copies that a node has of all these volumes.
+    fn copies_at(&self, volumes: &[String], node: NodeId) -> Option<Vec<VolumeCopy>> {
+        let copy = |name: &String| self.volumes.copies_of(name).find(|copy| copy.node == node);
+        volumes.iter().map(|name| copy(name).cloned()).collect()
+    }
+
+    fn request_handover(
+        &mut self,
+        copies: Vec<VolumeCopy>,
+        to: NodeId,
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        for copy in &copies {
+            self.volumes.reserve(copy.volume.clone(), now, RESERVED);
+        }
+        let is_v7 = self.is_v7(&to);
+        let (_, _, mut ctx) = self.split(now, fx);
+        if is_v7 {
+            return ctx.send(to, JobMessage::GiveVolumes(copies));
+        }
+        ctx.send(to, JobMessage::VolumeCopies(copies.clone()));
+        for VolumeCopy { volume, term, .. } in copies {
+            ctx.send(to, JobMessage::TakeVolume { volume, term });
+        }
+    }
+
+    /// A user moves a volume of this node, with the rest of its group, to a node that has a copy.
+    pub(super) fn give_volume(
+        &mut self,
+        volume: &str,
+        to: NodeId,
+        now: Time,
+        fx: &mut Effects,
+    ) -> Result<Reply, CommandError> {
+        if self.volumes.home(volume) == Some(to) {
+            return Ok(Reply::Done);
+        }
+        let volumes = self.volumes.group_of(volume);
+        let copies = self.copies_at(&volumes, to);
+        let Some(copies) = copies.filter(|_| self.volumes.local.is_home(volume)) else {
+            return Err(not_copied(volume, "there is no copy of it on that node"));
+        };
+        for copy in &copies {
+            let name = &copy.volume;
+            if let Some(task) = self.host.user_of(name) {
+                let volume = name.clone();
+                return Err(CommandError::VolumeUsed { volume, task });
+            }
+            if let Some(reason) = self.volumes.unavailable(name) {
+                return Err(not_copied(name, &reason));
+            }
+            // The caller has reserved only the volume that it names.
+            let copied = self
+                .volumes
+                .local
+                .all
+                .get(name)
+                .and_then(|v| v.record.copied);
+            if name != volume && copied.is_none_or(|at| copy.taken < at) {
+                return Err(not_copied(name, "a task wrote to it during the move"));
+            }
+        }
+        self.request_handover(copies, to, now, fx);
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,379 @@
+//! A node unpacks the copies of a group and becomes its home. A home that has lost its data restores it in the same way.
+//!
+//! Copies from one home with the same `taken` were captured together: that is how a node recognises a group whose home
+//! is gone.
+
+use starling_wire::jobs::JobMessage;
+use starling_wire::volume_copies::MAX_TOLD;
+use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
+
+use super::Engine;
+use super::volumes::{RETRY, report};
+use crate::effect::{CommandError, Effect, Effects, EventKind, Reply, Unpack, VolumeEffect};
+use crate::host::VolumeUsers;
+use crate::input::RequestId;
+use crate::owner::for_so_long;
+use crate::versions::knows_v7;
+use crate::volume_copies::{Cause, Promotion};
+use crate::volume_data::{Fault, Seen};
+
+impl Engine {
+    /// The copies that were captured together with `copy`, among those that `of` gives for a volume.
+    fn generation<'a>(
+        &'a self,
+        copy: &VolumeCopy,
+        of: impl Fn(&'a VolumeHome) -> Option<&'a VolumeCopy>,
+    ) -> Vec<VolumeCopy> {
+        let node = self.volumes.home(&copy.volume);
+        // Earlier versions copy each volume separately, but may begin several in the same microsecond.
+        let fixed = node.and_then(|node| self.gossip.member(&node)?.fixed);
+        let has_groups = fixed.is_none_or(knows_v7);
+        let homes = self.volumes.iter().filter(|home| home.node == node);
+        let homes = homes.filter(|home| has_groups || home.volume == copy.volume);
+        let copies = homes.filter_map(|home| {
+            let other = of(home).filter(|other| other.taken == copy.taken)?;
+            Some(VolumeCopy {
+                term: home.term,
+                ..other.clone()
+            })
+        });
+        copies.collect()
+    }
+
+    /// The newest reachable generation of a volume and its group. This node's own copy wins a tie.
+    fn newest_generation(&self, home: &VolumeHome) -> Vec<VolumeCopy> {
+        let me = self.gossip.me();
+        let copies = self.volumes.copies_of(&home.volume);
+        let copies = copies.filter(|copy| self.is_live(&copy.node));
+        let Some(copy) = copies.max_by_key(|copy| (copy.taken, copy.node == me)) else {
+            return Vec::new();
+        };
+        self.generation(copy, |home| {
+            let other = self.volumes.copies.at(&home.volume, copy.node);
+            other.filter(|other| other.is_of(home))
+        })
+    }
+
+    /// The previous generation that this node keeps of a volume and its group.
+    fn older_generation(&self, volume: &str) -> Vec<VolumeCopy> {
+        let older = |name: &str| self.volumes.copies.older_at(name, self.gossip.me());
+        let generation = |copy| self.generation(copy, |home| older(&home.volume));
+        older(volume).map(generation).unwrap_or_default()
+    }
+
+    /// An owner reports the home of this term as lost, or a home of an earlier version hands the volume over.
+    pub(super) fn take_volume(
+        &mut self,
+        from: NodeId,
+        (volume, term): (&str, u32),
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        let Some(home) = self.current_home(from, volume, term, now, fx) else {
+            return;
+        };
+        if home.node == Some(from) {
+            let copy = self.volumes.copies.at(volume, self.gossip.me());
+            let copies = copy.filter(|copy| copy.is_of(&home)).cloned();
+            self.promote(copies.into_iter().collect(), Cause::Given, now);
+        } else if !self.is_home_live(volume) && !self.volumes.copies.has_failed(volume, now) {
+            self.promote(self.newest_generation(&home), Cause::HomeLost, now);
+        }
+    }
+
+    /// A home hands volumes over. The message names the copies, so that no earlier copy is promoted by mistake.
+    pub(super) fn on_give_volumes(
+        &mut self,
+        from: NodeId,
+        mut copies: Vec<VolumeCopy>,
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        copies.truncate(MAX_TOLD);
+        self.learn_copies(copies.clone(), Some(from), now, fx);
+        for copy in &copies {
+            let home = self.current_home(from, &copy.volume, copy.term, now, fx);
+            let known = self.volumes.copies.at(&copy.volume, self.gossip.me());
+            if home.is_none_or(|home| home.node != Some(from)) || known != Some(copy) {
+                return;
+            }
+        }
+        self.promote(copies, Cause::Given, now);
+    }
+
+    /// The home of a volume if it has this term. Otherwise the sender is told the current home.
+    fn current_home(
+        &mut self,
+        from: NodeId,
+        volume: &str,
+        term: u32,
+        now: Time,
+        fx: &mut Effects,
+    ) -> Option<VolumeHome> {
+        let home = self.volumes.get(volume)?.clone();
+        if home.term == term {
+            return Some(home);
+        }
+        let (_, _, mut ctx) = self.split(now, fx);
+        ctx.send(from, JobMessage::Volumes(vec![home]));
+        None
+    }
+
+    fn is_home_live(&self, volume: &str) -> bool {
+        let home = self.volumes.home(volume);
+        home.is_some_and(|node| self.is_live(&node))
+    }
+
+    /// A user promotes a copy on this node. The reply follows when it is unpacked.
+    pub(super) fn promote_volume(
+        &mut self,
+        request: RequestId,
+        volume: String,
+        older: bool,
+        now: Time,
+    ) -> Result<(), CommandError> {
+        let copies = match self.volumes.get(&volume) {
+            Some(_) if older => self.older_generation(&volume),
+            Some(home) => self.newest_generation(home),
+            None => Vec::new(),
+        };
+        let problem = match (copies.is_empty(), older) {
+            (true, true) => "this node has no older copy",
+            (true, false) => "no reachable node has a copy",
+            _ if self.promote(copies, Cause::Requested(request), now) => return Ok(()),
+            _ => "its data on this node is being replaced; retry in a moment",
+        };
+        let problem = problem.to_owned();
+        Err(CommandError::Volume { volume, problem })
+    }
+
+    /// Restores the volumes whose data this node has lost, as soon as a copy is reachable.
+    pub(super) fn restore_lost_volumes(&mut self, now: Time) {
+        let volumes = self.volumes.local.all.iter();
+        let lost = volumes.filter(|(_, v)| v.fault().is_some_and(|f| f != Fault::Replaced));
+        let lost: Vec<String> = lost.map(|(name, _)| name.clone()).collect();
+        for name in lost {
+            let may_begin = !self.volumes.copies.has_failed(&name, now)
+                && !self.volumes.is_reserved_volume(&name, now);
+            if let Some(home) = self.volumes.get(&name).filter(|_| may_begin) {
+                self.promote(self.newest_generation(home), Cause::DataLost, now);
+            }
+        }
+    }
+
+    /// Queues a promotion, unless one of its volumes is being changed.
+    fn promote(&mut self, copies: Vec<VolumeCopy>, cause: Cause, now: Time) -> bool {
+        let is_free = |copy: &VolumeCopy| !self.volumes.is_changing(&copy.volume);
+        let begins = !copies.is_empty() && copies.iter().all(is_free);
+        if begins {
+            let promotion = Promotion::new(copies, cause);
+            self.volumes.copies.promotions.push(promotion);
+            self.volumes.next = Some(now);
+        }
+        begins
+    }
+
+    /// Unpacks the queued promotions once the tasks that use their volumes here have stopped.
+    pub(super) fn begin_promotions(&mut self, users: &VolumeUsers, now: Time, fx: &mut Effects) {
+        for mut promotion in std::mem::take(&mut self.volumes.copies.promotions) {
+            if promotion.was_invalid.is_none() {
+                for name in promotion.volumes() {
+                    self.cancel_copy(name, "a copy is being promoted", fx);
+                    let (_, host, mut ctx) = self.split(now, fx);
+                    host.vacate_volume(name, "a copy is being promoted", &mut ctx);
+                }
+                if promotion.volumes().all(|name| !users.contains_key(name)) {
+                    self.unpack(&mut promotion, fx);
+                }
+            }
+            self.volumes.copies.promotions.push(promotion);
+        }
+    }
+
+    fn unpack(&mut self, promotion: &mut Promotion, fx: &mut Effects) {
+        let mut was_invalid = Vec::new();
+        let mut volumes = Vec::new();
+        for copy in &promotion.copies {
+            // If the daemon ends meanwhile, half of a group must not pass for the data.
+            let local = &mut self.volumes.local;
+            was_invalid.push(local.update(&copy.volume, &mut fx.saves, |volume| {
+                std::mem::replace(&mut volume.record.invalid, true)
+            }));
+            volumes.push(Unpack {
+                volume: copy.volume.clone(),
+                parts: copy.parts.clone(),
+                aside: self.volumes.aside_name(&copy.volume),
+            });
+        }
+        promotion.was_invalid = Some(was_invalid);
+        fx.now.push(Effect::Volume(VolumeEffect::Unpack(volumes)));
+    }
+
+    /// The copies of a group are where tasks find them, or none of them is.
+    pub(super) fn volume_unpacked(
+        &mut self,
+        volume: &str,
+        problem: Option<String>,
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        let promotions = &mut self.volumes.copies.promotions;
+        let is_meant = |promotion: &mut Promotion| promotion.volumes().any(|name| name == volume);
+        let Some(promotion) = promotions.extract_if(.., is_meant).next() else {
+            return;
+        };
+        let has_term = |c: &VolumeCopy| {
+            self.volumes
+                .get(&c.volume)
+                .is_some_and(|h| h.term == c.term)
+        };
+        let is_wanted = promotion.copies.iter().all(has_term)
+            && !(promotion.cause == Cause::HomeLost && self.is_home_live(volume));
+        let result = match problem {
+            Some(problem) => {
+                self.promotion_failed(&promotion, &problem, now, fx);
+                Err(format!("the copy cannot be unpacked: {problem}"))
+            }
+            None if is_wanted => {
+                self.complete_promotion(&promotion, now, fx);
+                Ok(Reply::Done)
+            }
+            None => {
+                self.discard_unpacked(&promotion, fx);
+                Err("its home changed while the copy was unpacked".to_owned())
+            }
+        };
+        self.host.volume_freed();
+        if let Cause::Requested(request) = promotion.cause {
+            let volume = volume.to_owned();
+            let reply = result.map_err(|problem| CommandError::Volume { volume, problem });
+            fx.after.push(Effect::Reply { request, reply });
+        }
+    }
+
+    fn discard_unpacked(&mut self, promotion: &Promotion, fx: &mut Effects) {
+        for name in promotion.volumes() {
+            let volume = self.volumes.local.all.get_mut(name);
+            if let Some(volume) = volume.filter(|volume| volume.record.term.is_none()) {
+                volume.is_clearing = true;
+                let (volume, aside) = (name.to_owned(), None);
+                let clear = VolumeEffect::Clear { volume, aside };
+                fx.now.push(Effect::Volume(clear));
+            }
+        }
+    }
+
+    fn promotion_failed(
+        &mut self,
+        promotion: &Promotion,
+        problem: &str,
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        let me = self.gossip.me();
+        let was_invalid = promotion.was_invalid.iter().flatten();
+        for (copy, was_invalid) in promotion.copies.iter().zip(was_invalid) {
+            let name = &copy.volume;
+            let has_moved = self.volumes.get(name).is_some_and(|h| h.term != copy.term);
+            self.volumes.local.update(name, &mut fx.saves, |volume| {
+                volume.record.invalid = *was_invalid || has_moved;
+                if volume.record.term.is_some() {
+                    volume.error = Some(format!("the copy cannot be unpacked: {problem}"));
+                }
+            });
+            let failed = &mut self.volumes.copies.failed;
+            failed.insert(name.to_owned(), now + RETRY);
+        }
+        let names: Vec<&str> = promotion.volumes().collect();
+        let detail = format!(
+            "the copy of volume {} cannot be unpacked on {}: {problem}",
+            names.join(", "),
+            self.gossip.my_fixed().name
+        );
+        fx.now.push(report(EventKind::VolumeNotCopied, me, detail));
+        let first = &promotion.copies[0];
+        match promotion.cause {
+            Cause::Given => {
+                // The home learns from the removal that it keeps the volumes.
+                let mut removals = promotion.copies.clone();
+                removals.iter_mut().for_each(|copy| copy.parts.clear());
+                self.learn_copies(removals, None, now, fx);
+            }
+            Cause::HomeLost => {
+                let fallback = self.fallback(first, &names);
+                self.promote(fallback, Cause::HomeLost, now);
+            }
+            Cause::DataLost | Cause::Requested(_) => {}
+        }
+    }
+
+    /// The newest generation of all these volumes on this node that is older than `failed`.
+    fn fallback(&self, failed: &VolumeCopy, names: &[&str]) -> Vec<VolumeCopy> {
+        let own = |home: &VolumeHome| {
+            let copy = self.volumes.copies.at(&home.volume, self.gossip.me());
+            copy.filter(|copy| copy.is_of(home))
+        };
+        let newer = self.volumes.get(&failed.volume).and_then(own);
+        let newer = newer.map(|copy| self.generation(copy, own));
+        let generations = newer
+            .into_iter()
+            .chain([self.older_generation(&failed.volume)]);
+        let mut usable = generations.filter(|copies| {
+            let has = |name: &&str| {
+                copies
+                    .iter()
+                    .any(|c| c.volume == *name && c.taken < failed.taken)
+            };
+            names.iter().all(has)
+        });
+        usable.next().unwrap_or_default()
+    }
+
+    fn complete_promotion(&mut self, promotion: &Promotion, now: Time, fx: &mut Effects) {
+        let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
+        self.volumes.copies.failovers += u64::from(promotion.cause == Cause::HomeLost);
+        for copy in &promotion.copies {
+            let (name, age) = (&copy.volume, for_so_long(copy.taken, date));
+            let before = self.volumes.get(name).map(|home| home.host.clone());
+            let before = before.unwrap_or_default();
+            if self.volumes.local.is_home(name) {
+                let host = &self.gossip.my_fixed().name;
+                let detail = format!("volume {name} was restored on {host}; its data is {age} old");
+                fx.now.push(report(EventKind::VolumeRestored, me, detail));
+            } else {
+                let why = match promotion.cause {
+                    Cause::Given => format!("{before} handed it over"),
+                    Cause::Requested(_) => format!("a user promoted a copy that is {age} old"),
+                    _ => format!("{before} is lost; its data is {age} old"),
+                };
+                self.become_home(name, &why, now, fx);
+            }
+            self.volumes.local.update(name, &mut fx.saves, |volume| {
+                volume.record.seen = [None; 2];
+                for part in &copy.parts {
+                    volume.record.seen[usize::from(part.in_engine)] = Some(Seen::default());
+                }
+                volume.accept(now, date);
+            });
+        }
+    }
+
+    /// Makes this node the home of a volume whose data is in place.
+    pub(super) fn become_home(&mut self, name: &str, why: &str, now: Time, fx: &mut Effects) {
+        let (me, host) = (self.gossip.me(), self.gossip.my_fixed().name.clone());
+        let others = self.volumes.copies_of(name).filter(|copy| copy.node != me);
+        let mut others: Vec<VolumeCopy> = others.cloned().collect();
+        let had_home = self.volumes.home(name).is_some();
+        let Some(news) = self.volumes.move_to((me, &host), name, now) else {
+            return;
+        };
+        if had_home {
+            let detail = format!("volume {name} is on {host} from now on: {why}");
+            fx.now.push(report(EventKind::VolumeMoved, me, detail));
+        }
+        // The other copies remain valid until they are replaced.
+        others.iter_mut().for_each(|other| other.term = news.term);
+        self.spread_volumes(vec![news], None, now, fx);
+        self.learn_copies(others, None, now, fx);
+    }
+}

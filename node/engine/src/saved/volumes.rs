@@ -1,0 +1,68 @@
+//! Rows about the volume data on this node. Their keys begin with `x/`, which earlier versions skip.
+
+use serde::Serialize;
+
+use super::{Saved, SavedError, bad_key, put, remove, value_of};
+use crate::effect::Save;
+use crate::volume_copies::Older;
+use crate::volume_data::Record;
+use crate::volume_groups::Usage;
+use crate::volumes::Volumes;
+
+const RECORD: &[u8] = b"x/d/";
+const USAGE: &[u8] = b"x/u/";
+const OLDER: &[u8] = b"x/o/";
+const HANDS_OVER: &[u8] = b"x/h/";
+
+impl Saved {
+    /// Reads these rows into `volumes`.
+    pub(crate) fn read_local_volumes(&self, volumes: &mut Volumes) -> Result<(), SavedError> {
+        for (key, value) in &self.rows {
+            let Some((kind, name)) = key.split_at_checked(RECORD.len()) else {
+                continue;
+            };
+            let name = || String::from_utf8(name.to_vec()).map_err(|_| bad_key("volume key"));
+            let local = &mut volumes.local;
+            match kind {
+                RECORD => {
+                    local.all.entry(name()?).or_default().record = value_of(value, "volume")?;
+                }
+                USAGE => {
+                    let usage = value_of(value, "usage of volumes")?;
+                    local.usages.insert(name()?, usage);
+                }
+                OLDER => {
+                    let older = value_of(value, "older copy of a volume")?;
+                    volumes.copies.older.insert(name()?, older);
+                }
+                HANDS_OVER => local.hands_over = true,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+fn row<T: Serialize>(kind: &[u8], name: &str, value: Option<&T>) -> Save {
+    let key = [kind, name.as_bytes()].concat();
+    match value {
+        Some(value) => put(key, value),
+        None => remove(key),
+    }
+}
+
+pub(crate) fn save_record(volume: &str, record: Option<&Record>) -> Save {
+    row(RECORD, volume, record)
+}
+
+pub(crate) fn save_usage(job: &str, usage: Option<&Usage>) -> Save {
+    row(USAGE, job, usage)
+}
+
+pub(crate) fn save_older(volume: &str, older: Option<&Older>) -> Save {
+    row(OLDER, volume, older)
+}
+
+pub(crate) fn save_hands_over(on: bool) -> Save {
+    row(HANDS_OVER, "", on.then_some(&true))
+}

@@ -1,0 +1,289 @@
+//! The state of the volume data on this node's disk: its identity, whether a copy has all writes, and what is wrong with
+//! it. Nothing here is replicated.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use starling_wire::{JobSpec, Time};
+
+use crate::effect::Save;
+use crate::input::{VolumeCheck, VolumeContent};
+use crate::saved::volumes as rows;
+use crate::volume_groups::Usage;
+
+/// Maximum number of jobs whose usage is remembered.
+const MAX_USAGES: usize = 4_096;
+
+/// What is stored about the data of one volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    /// The term in which this node is the home; none if it is not the home.
+    #[serde(rename = "t")]
+    pub(crate) term: Option<u32>,
+    /// The data on disk is not the volume's current data. The home restores a copy; another node sets it aside.
+    #[serde(rename = "i")]
+    pub(crate) invalid: bool,
+    /// The last task belonged to a job that names its node.
+    #[serde(rename = "n")]
+    pub(crate) pinned: bool,
+    /// Date since which writes may be missing from the copies.
+    #[serde(rename = "w")]
+    pub(crate) written: Time,
+    /// Time of the first copy with all writes; none if a task has run since.
+    #[serde(rename = "c")]
+    pub(crate) copied: Option<Time>,
+    /// The folder for processes and the container engine's volume, each if tasks have used it.
+    #[serde(rename = "s")]
+    pub(crate) seen: [Option<Seen>; 2],
+}
+
+/// What the last successful check found.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Seen {
+    #[serde(rename = "e")]
+    pub(crate) exists: bool,
+    #[serde(rename = "d")]
+    pub(crate) has_data: bool,
+    #[serde(rename = "i")]
+    pub(crate) identity: Option<u64>,
+}
+
+/// Why the data on the home cannot be used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fault {
+    Missing,
+    Empty,
+    /// Other data is in its place. It may be newer than the copies, so only a user can decide.
+    Replaced,
+    /// A copy was being restored when the daemon ended.
+    Incomplete,
+}
+
+impl Fault {
+    pub(crate) const fn text(self) -> &'static str {
+        match self {
+            Self::Missing => "its data is missing",
+            Self::Empty => "it is empty, but had data",
+            Self::Replaced => "its data was replaced by other data",
+            Self::Incomplete => "a copy was only partly restored",
+        }
+    }
+}
+
+impl Seen {
+    /// Compares what is on disk with what was there. `was_used` says that a task has run since the last check, and may
+    /// have deleted its own files.
+    fn compare(
+        self,
+        found: Option<VolumeContent>,
+        was_used: bool,
+        has_copies: bool,
+    ) -> Result<Self, Fault> {
+        let Some(found) = found else {
+            return if self.exists {
+                Err(Fault::Missing)
+            } else {
+                Ok(self)
+            };
+        };
+        let identities = self.identity.zip(found.identity);
+        let is_other = identities.is_some_and(|(before, now)| before != now);
+        if found.is_empty && (is_other || (self.has_data && !was_used)) {
+            return Err(Fault::Empty);
+        }
+        if is_other && has_copies {
+            return Err(Fault::Replaced);
+        }
+        Ok(Self {
+            exists: true,
+            has_data: !found.is_empty,
+            identity: found.identity.or(self.identity),
+        })
+    }
+}
+
+/// The checks of the folder, or of the container engine's volume.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Checks {
+    /// Start of the check in progress.
+    pub(crate) pending: Option<Time>,
+    /// Start of the last check that was answered.
+    pub(crate) last: Option<Time>,
+    /// Why that check gave no result.
+    pub(crate) error: Option<String>,
+    pub(crate) fault: Option<Fault>,
+    /// A task has run since the last check.
+    pub(crate) was_used: bool,
+}
+
+/// One volume on this node.
+#[derive(Debug, Default)]
+pub(crate) struct LocalVolume {
+    pub(crate) record: Record,
+    pub(crate) checks: [Checks; 2],
+    pub(crate) in_use: bool,
+    /// When the last task ended.
+    pub(crate) idle_since: Time,
+    /// The data is being set aside or deleted.
+    pub(crate) is_clearing: bool,
+    /// A copy is due, whatever the age of the newest one.
+    pub(crate) is_urgent: bool,
+    pub(crate) is_overdue: bool,
+    /// The last failure, until the operation succeeds.
+    pub(crate) error: Option<String>,
+    /// Earliest time to retry that operation.
+    pub(crate) retry: Time,
+    /// A final copy has failed since the last task ended: a node that leaves does not wait for a retry.
+    pub(crate) final_failed: bool,
+}
+
+impl LocalVolume {
+    /// Why the home cannot use the data.
+    pub(crate) fn fault(&self) -> Option<Fault> {
+        self.record.term?;
+        let checked = self.checks.iter().find_map(|checks| checks.fault);
+        checked.or(self.record.invalid.then_some(Fault::Incomplete))
+    }
+
+    /// Takes the result of a check that began at `begun`.
+    pub(crate) fn checked(&mut self, check: VolumeCheck, begun: Time, has_copies: bool) {
+        let form = usize::from(check.in_engine);
+        let (Some(seen), checks) = (&mut self.record.seen[form], &mut self.checks[form]) else {
+            return;
+        };
+        checks.last = checks.last.max(Some(begun));
+        checks.error = check.found.as_ref().err().cloned();
+        let Ok(found) = check.found else { return };
+        let compared = seen.compare(found, checks.was_used, has_copies);
+        checks.fault = compared.err();
+        *seen = compared.unwrap_or(*seen);
+        checks.was_used &= compared.is_ok() && (self.in_use || begun < self.idle_since);
+    }
+
+    /// A task is about to write. `date` is the wall-clock time.
+    pub(crate) fn begin_use(&mut self, in_engine: bool, date: Time) {
+        let form = usize::from(in_engine);
+        self.record.seen[form].get_or_insert_default();
+        self.checks[form].was_used = true;
+        if self.record.copied.take().is_some() || self.record.written == Time::ZERO {
+            self.record.written = date;
+        }
+        (self.in_use, self.final_failed) = (true, false);
+    }
+
+    /// Whatever is on disk now is the volume's data, and needs a copy.
+    pub(crate) fn accept(&mut self, now: Time, date: Time) {
+        self.idle_since = now;
+        for (seen, checks) in self.record.seen.iter_mut().zip(&mut self.checks) {
+            *seen = seen.map(|_| Seen::default());
+            *checks = Checks {
+                was_used: seen.is_some(),
+                ..Checks::default()
+            };
+        }
+        self.record.invalid = false;
+        (self.record.written, self.record.copied) = (date, None);
+        (self.error, self.retry) = (None, Time::ZERO);
+        (self.is_urgent, self.final_failed) = (true, false);
+    }
+}
+
+/// All volumes that this node is the home of, or has stale data of.
+#[derive(Debug, Default)]
+pub(crate) struct LocalVolumes {
+    pub(crate) all: BTreeMap<String, LocalVolume>,
+    pub(crate) usages: BTreeMap<String, Usage>,
+    /// The node drains with a deadline: idle volumes with copies move to other nodes.
+    pub(crate) hands_over: bool,
+}
+
+impl LocalVolumes {
+    /// Changes a volume, and saves its record if that has changed.
+    pub(crate) fn update<T>(
+        &mut self,
+        name: &str,
+        saves: &mut Vec<Save>,
+        change: impl FnOnce(&mut LocalVolume) -> T,
+    ) -> T {
+        let volume = self.all.entry(name.to_owned()).or_default();
+        let before = volume.record.clone();
+        let result = change(volume);
+        if volume.record != before {
+            saves.push(rows::save_record(name, Some(&volume.record)));
+        }
+        result
+    }
+
+    pub(crate) fn is_home(&self, name: &str) -> bool {
+        let volume = self.all.get(name);
+        volume.is_some_and(|volume| volume.record.term.is_some())
+    }
+
+    /// Remembers how a job uses volumes. That replaces the usage of its earlier version, also under another name.
+    pub(crate) fn note_usage(&mut self, spec: &JobSpec, saves: &mut Vec<Save>) {
+        let (key, usage) = Usage::of(spec);
+        let is_known = self.usages.get(&key) == Some(&usage);
+        let is_here = usage.volumes.iter().any(|name| self.is_home(name));
+        if is_known || !is_here || !Usage::is_lasting(spec) {
+            return;
+        }
+        let has_policies = !usage.policies.is_empty();
+        if !has_policies && self.usages.contains_key(&key) && key.starts_with(':') {
+            // Unnamed jobs and runs of different schedules share a key: a reader must not end a writer's copies.
+            return;
+        }
+        self.retain_usages(saves, |other| {
+            !(has_policies && other.volumes == usage.volumes && !other.policies.is_empty())
+        });
+        if self.usages.len() < MAX_USAGES || self.usages.contains_key(&key) {
+            saves.push(rows::save_usage(&key, Some(&usage)));
+            self.usages.insert(key, usage);
+        }
+    }
+
+    /// Forgets the jobs that have no volume on this node any more.
+    pub(crate) fn prune_usages(&mut self, saves: &mut Vec<Save>) {
+        let all = std::mem::take(&mut self.all);
+        let is_home = |name: &String| all.get(name).is_some_and(|v| v.record.term.is_some());
+        self.retain_usages(saves, |usage| usage.volumes.iter().any(is_home));
+        self.all = all;
+    }
+
+    fn retain_usages(&mut self, saves: &mut Vec<Save>, keep: impl Fn(&Usage) -> bool) {
+        let dropped = self.usages.extract_if(.., |_, usage| !keep(usage));
+        saves.extend(dropped.map(|(key, _)| rows::save_usage(&key, None)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_data_is_told_from_data_that_a_task_has_deleted() {
+        let seen = Seen {
+            exists: true,
+            has_data: true,
+            identity: Some(1),
+        };
+        let found = |identity, is_empty| Some(VolumeContent::new(identity, is_empty));
+        // What is on disk, whether a task has run, whether copies exist, and the fault.
+        for (found, was_used, has_copies, fault) in [
+            (None, true, false, Some(Fault::Missing)),
+            (found(Some(1), false), false, true, None),
+            (found(Some(1), true), true, true, None),
+            (found(Some(1), true), false, false, Some(Fault::Empty)),
+            (found(Some(2), true), true, false, Some(Fault::Empty)),
+            (found(None, true), false, false, Some(Fault::Empty)),
+            (found(Some(2), false), true, true, Some(Fault::Replaced)),
+            (found(Some(2), false), false, false, None),
+            (found(None, false), false, true, None),
+        ] {
+            let compared = seen.compare(found, was_used, has_copies);
+            assert_eq!(compared.err(), fault, "{found:?} {was_used} {has_copies}");
+        }
+        assert!(Seen::default().compare(None, false, false).is_ok());
+    }
+}

@@ -1,0 +1,160 @@
+//! Volumes that share a job form a group. A group is copied at one point in time, to the same nodes, and is promoted as
+//! a whole. The home remembers how jobs use its volumes, because the final copy is made after their tasks have ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use starling_placement::Constraint;
+use starling_wire::{CopyPolicy, JobSpec, Restart};
+
+/// How one job uses volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Usage {
+    #[serde(rename = "v")]
+    pub(crate) volumes: BTreeSet<String>,
+    #[serde(rename = "p")]
+    pub(crate) policies: BTreeMap<String, CopyPolicy>,
+    /// Constraints that a node must meet to run the job.
+    #[serde(rename = "c")]
+    constraints: Vec<Constraint>,
+    /// Whether the job names its node, and so cannot follow its volumes.
+    #[serde(rename = "n")]
+    pinned: bool,
+}
+
+impl Usage {
+    /// The usage of a job, under a key that its later versions and runs share.
+    pub(crate) fn of(spec: &JobSpec) -> (String, Self) {
+        let volumes: BTreeSet<String> = spec.kept_volumes().map(str::to_owned).collect();
+        let key = if spec.name.is_empty() || spec.run_of.is_some() {
+            let names: Vec<&str> = volumes.iter().map(String::as_str).collect();
+            format!(":{}", names.join(","))
+        } else {
+            format!("{}/{}", spec.project, spec.name)
+        };
+        let pinned = is_pinned(spec);
+        let mut constraints = spec.constraints.clone();
+        constraints.retain(|constraint| !pinned || constraint.key != "name");
+        let usage = Self {
+            volumes,
+            policies: spec.volume_copies.clone(),
+            constraints,
+            pinned,
+        };
+        (key, usage)
+    }
+
+    /// Whether a job's usage matters after its tasks have ended. A one-off job without copies leaves no trace.
+    pub(crate) fn is_lasting(spec: &JobSpec) -> bool {
+        !spec.volume_copies.is_empty() || spec.restart == Restart::Always || spec.run_of.is_some()
+    }
+}
+
+/// Whether a job with volumes names its node.
+pub(crate) fn is_pinned(spec: &JobSpec) -> bool {
+    spec.binding_volumes().next().is_none()
+}
+
+/// Volumes that are copied together, with the strictest of their policies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Group {
+    /// Sorted, and never empty.
+    pub(crate) volumes: Vec<String>,
+    pub(crate) count: u32,
+    pub(crate) every: Duration,
+    pub(crate) constraints: Vec<Constraint>,
+    /// Whether all jobs that use these volumes could follow them to another node.
+    pub(crate) is_movable: bool,
+    /// Whether a copy is promoted without a user's command when the home is lost.
+    pub(crate) fails_over: bool,
+}
+
+/// The groups of the volumes for which `is_here` holds.
+///
+/// A volume without a policy is copied only if its group fails over: the jobs could not start without it. Otherwise a
+/// large media volume would prevent the copies of the small database beside it.
+pub(crate) fn groups<'a>(
+    usages: impl Iterator<Item = &'a Usage>,
+    is_here: impl Fn(&str) -> bool,
+) -> Vec<Group> {
+    let mut sets: Vec<(BTreeSet<&str>, Vec<&Usage>)> = Vec::new();
+    for usage in usages {
+        let names = usage.volumes.iter().map(String::as_str);
+        let mut names: BTreeSet<&str> = names.filter(|name| is_here(name)).collect();
+        let mut members = vec![usage];
+        sets.retain_mut(|(others, usages)| {
+            let is_separate = names.is_disjoint(others);
+            if !is_separate {
+                names.append(others);
+                members.append(usages);
+            }
+            is_separate
+        });
+        sets.push((names, members));
+    }
+    let groups = sets.iter().map(|(names, usages)| group(names, usages));
+    groups.flatten().collect()
+}
+
+fn group(names: &BTreeSet<&str>, usages: &[&Usage]) -> Option<Group> {
+    let policies = usages.iter().flat_map(|usage| &usage.policies);
+    let policies: Vec<_> = policies
+        .filter(|(name, _)| names.contains(name.as_str()))
+        .collect();
+    let fails_over = policies.iter().any(|(_, p)| p.lost_after_ms.is_some());
+    let is_copied = |name: &&&str| fails_over || policies.iter().any(|(other, _)| other == *name);
+    let volumes = names.iter().filter(is_copied);
+    let volumes: Vec<String> = volumes.map(|name| (*name).to_owned()).collect();
+    let copying = usages.iter().filter(|usage| !usage.policies.is_empty());
+    Some(Group {
+        count: policies.iter().map(|(_, policy)| policy.count).max()?,
+        every: Duration::from_millis(policies.iter().map(|(_, p)| p.every_ms).min()?),
+        constraints: copying.flat_map(|u| u.constraints.clone()).collect(),
+        is_movable: volumes.len() == names.len() && usages.iter().all(|usage| !usage.pinned),
+        fails_over,
+        volumes,
+    })
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn usage(volumes: &[&str]) -> Usage {
+        let mut spec = JobSpec::default();
+        for text in volumes {
+            let (name, policy) = CopyPolicy::split(text).unwrap();
+            spec.volume_copies.extend(policy.map(|p| (name.clone(), p)));
+            spec.volumes.push(name);
+        }
+        Usage::of(&spec).1
+    }
+
+    #[test]
+    fn jobs_that_share_a_volume_make_one_group_with_the_strictest_policy() {
+        let usages = [
+            usage(&["aa:copies=1,every=1m", "bb:copies=1"]),
+            usage(&["cc:copies=2", "dd:copies=1"]),
+            usage(&["ee:copies=1"]),
+            usage(&["bb", "cc"]),
+            usage(&["ff"]),
+        ];
+        let groups = groups(usages.iter(), |name| name != "dd");
+        assert_eq!(groups.len(), 2, "{groups:?}");
+        assert_eq!(groups[0].volumes, ["ee"]);
+        assert_eq!(groups[1].volumes, ["aa", "bb", "cc"]);
+        assert_eq!((groups[1].count, groups[1].every.as_secs()), (2, 60));
+    }
+
+    #[test]
+    fn a_volume_without_a_policy_is_copied_only_for_a_failover() {
+        let of = |volumes: &[&str]| groups([usage(volumes)].iter(), |_| true).remove(0);
+        let backup = of(&["db:copies=1", "media"]);
+        assert!(backup.volumes == ["db"] && !backup.is_movable);
+        let failover = of(&["db:lost_after=1m", "media"]);
+        assert!(failover.volumes == ["db", "media"] && failover.is_movable);
+    }
+}
