@@ -52,7 +52,7 @@ pub struct EngineRequest {
     /// Security options: `seccomp=unconfined`, `label=disable`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub security: Vec<String>,
-    /// Paths inside at which each container has a volume of its own, which goes with it.
+    /// Paths inside at which each replica has an anonymous volume. It is kept across restarts and updates on one node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub own_volumes: Vec<String>,
     /// Devices that a driver of the engine gives out, such as GPUs.

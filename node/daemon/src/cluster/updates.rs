@@ -11,7 +11,7 @@ use super::images::lacks_image_ids;
 use super::node_service::NodeService;
 use super::peer::{self, PeerRequest};
 use super::warn;
-use crate::http::{Backend, Change, JobRef, spec_from_request};
+use crate::http::{Change, JobRef, spec_from_request};
 
 /// How long the files of a job may take to the node that acts for it.
 const FILES_WITHIN: Duration = Duration::from_secs(10);
@@ -143,8 +143,11 @@ impl Cluster {
                 // Resolves the name, so that the new tasks do not run whichever image their nodes have.
                 let mut spec = spec_from_request(detail.spec)?;
                 spec.replaces = Some(job);
-                let job = Backend::submit(self, spec).await?.job;
-                return Ok(Changed { job, is_new: true });
+                self.resolve_image(&mut spec).await;
+                if spec.container.iter().any(|it| !it.resolved.is_empty()) {
+                    let job = self.submit_in_place_of(job, spec).await?.job;
+                    return Ok(Changed { job, is_new: true });
+                }
             }
         }
         match owner {

@@ -45,6 +45,7 @@ mod profile;
 mod progress;
 mod promises;
 mod released;
+mod schedules;
 mod services;
 mod tasks;
 mod together;

@@ -7,6 +7,7 @@ mod compose;
 mod copied;
 pub(crate) mod engine;
 mod files;
+mod images;
 mod kube;
 mod large;
 mod measured;

@@ -1,0 +1,97 @@
+//! A new image under an old tag, and volumes that an image declares.
+
+use super::own::OwnEngine;
+use crate::world::{SOON, World, until, until_true};
+
+const TAG: &str = "app:dev";
+
+/// Builds [`TAG`] from the engine's test image with one Dockerfile instruction.
+fn build(engine: &OwnEngine, instruction: &str) {
+    let base = OwnEngine::job("").image.unwrap();
+    let container = engine.docker(&["create", &base, "true"]).unwrap();
+    let commit = ["commit", "--change", instruction, container.trim(), TAG];
+    engine.docker(&commit).unwrap();
+    engine.docker(&["rm", container.trim()]).unwrap();
+}
+
+/// Writes a job file for the service `web`, and returns its path.
+fn service(world: &World, script: &str, more: &str) -> String {
+    let file = world.root().join("jobs.toml");
+    let text = format!(
+        "project = 'shop'\n[[job]]\nname = 'web'\nimage = '{TAG}'\npull = 'never'\nrestart = 'always'\ngrace = '10ms'\n\
+         update = {{ watch = '100ms' }}\ncommand = ['sh', '-c', '{script}; exec sleep 1000']\n{more}"
+    );
+    std::fs::write(&file, text).unwrap();
+    file.to_str().unwrap().to_owned()
+}
+
+/// Waits until the tasks of `web` have printed these lines, one each.
+async fn prints(world: &World, expected: &[&str]) {
+    until("the tasks print the expected lines", SOON, async || {
+        let mut lines = Vec::new();
+        for index in 0..expected.len() {
+            let logs = world.cli(0, &["logs", &format!("web.{index}")]).await;
+            lines.push(logs.out.trim().to_owned());
+        }
+        (lines == expected)
+            .then_some(())
+            .ok_or(format!("{lines:?}"))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_node_runs_the_recorded_image_whatever_its_tag_names() {
+    let (Some(builder), Some(host)) = (OwnEngine::with(&[]).await, OwnEngine::with(&[]).await)
+    else {
+        return;
+    };
+    let mut world = World::with(1, &["--docker-host", &builder.socket()]).await;
+    world.fleet.set_flags(&["--docker-host", &host.socket()]);
+    world.fleet.add().await.unwrap();
+    world.formed(2).await;
+    let file = service(&world, "echo $VERSION", "constraints = ['name=node-1']");
+    build(&host, "ENV VERSION=stale");
+    for version in ["1", "2"] {
+        build(&builder, &format!("ENV VERSION={version}"));
+        world.cli(0, &["plan", "-f", &file]).await.fails(2);
+        world.cli(0, &["apply", "-f", &file]).await.ok();
+        prints(&world, &[version]).await;
+        world.cli(1, &["plan", "-f", &file]).await.ok();
+    }
+    build(&builder, "ENV VERSION=3");
+    world.cli(1, &["restart", "web"]).await.ok();
+    prints(&world, &["2"]).await;
+    world.cli(1, &["rollback", "web"]).await.ok();
+    prints(&world, &["1"]).await;
+    let env = host.docker(&["inspect", "--format", "{{.Config.Env}}", TAG]);
+    assert!(env.unwrap().contains("stale"), "the user's tag was moved");
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_declared_volume_stays_with_its_replica_until_the_job_is_gone() {
+    let Some(engine) = OwnEngine::with(&[]).await else {
+        return;
+    };
+    let flags = ["--docker-host", &engine.socket(), "--retention", "2s"];
+    let world = World::with(1, &flags).await;
+    build(&engine, "VOLUME /db");
+    // The first start of each replica crashes.
+    let script = "echo >>/db/starts; n=$(wc -l </db/starts); [ $n = 1 ] && exit 1; echo $n";
+    let file = service(&world, script, "count = 2");
+    world.cli(0, &["apply", "-f", &file]).await.ok();
+    prints(&world, &["2", "2"]).await;
+    let file = service(&world, script, "count = 2\nenv = { CHANGED = '1' }");
+    world.cli(0, &["apply", "-f", &file]).await.ok();
+    prints(&world, &["3", "3"]).await;
+    let volumes = || {
+        engine
+            .docker(&["volume", "ls", "-q", "-f", "name=starling-"])
+            .unwrap()
+    };
+    assert_eq!(volumes().lines().count(), 2);
+    world.cli(0, &["stop", "web"]).await.ok();
+    until_true("the volumes are removed", SOON, || volumes().is_empty()).await;
+    world.end().await;
+}
