@@ -1,6 +1,7 @@
 //! A thin client: one method per endpoint.
 
 mod transport;
+mod volume_archives;
 
 use std::path::PathBuf;
 use std::sync::Arc;

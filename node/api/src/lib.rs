@@ -27,6 +27,7 @@ mod sse;
 mod traefik;
 mod update;
 mod volume;
+mod volume_archive;
 mod why;
 
 pub use class::{CellView, ClassView, ForgetClass, InterferenceView, NeighbourView, ObserverView};
@@ -69,6 +70,7 @@ pub use volume::{
     CopyVolume, ForgetVolume, RemovedVolume, VolumeCopyView, VolumeDetail, VolumeProgress,
     VolumeUser, VolumeView,
 };
+pub use volume_archive::{ArchiveProgress, ExportVolume, ImportVolume, VolumeArchive, VolumeKind};
 pub use why::{
     CandidateView, HistoryLine, OfferView, OriginView, PredictedView, ScorePart, VerdictView,
     WhyView,

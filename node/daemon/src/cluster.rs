@@ -21,6 +21,7 @@ mod services;
 mod task_logs;
 mod tokens;
 mod updates;
+mod volume_archives;
 mod volume_moves;
 mod volumes;
 mod warn;

@@ -111,21 +111,32 @@ async fn packed(entry: &mut FileEntry, beside: &Path) -> Result<Option<Arc<Packe
 }
 
 async fn send_one(client: &Client, packed: Arc<Packed>) -> Result<(), CliError> {
+    let bytes = packed.list.bytes();
+    let mut told = bytes < WORTH_A_WORD || !std::io::stderr().is_terminal();
+    let tell = |_| {
+        if !std::mem::replace(&mut told, true) {
+            output::note(&format!("sending {}", units::bytes(bytes)));
+        }
+    };
+    upload(client, packed, tell).await
+}
+
+/// Sends the chunks that the daemon lacks, and reports the size of each before it is sent.
+pub(super) async fn upload(
+    client: &Client,
+    packed: Arc<Packed>,
+    mut report: impl FnMut(u64),
+) -> Result<(), CliError> {
     let name = packed.name().to_string();
     let list = packed.list.to_bytes();
     let mut places: Vec<(Digest, usize)> = (packed.list.chunks.iter().enumerate())
         .map(|(at, chunk)| (chunk.hash, at))
         .collect();
     places.sort_unstable();
-    let bytes = packed.list.bytes();
-    let mut told = bytes < WORTH_A_WORD || !std::io::stderr().is_terminal();
     loop {
         let missing = client.offer_content(&name, list.clone()).await?.missing;
         if missing.is_empty() {
             return Ok(());
-        }
-        if !std::mem::replace(&mut told, true) {
-            output::note(&format!("sending {}", units::bytes(bytes)));
         }
         for hash in missing {
             let at = hash.parse::<Digest>().ok().and_then(|hash| {
@@ -139,6 +150,7 @@ async fn send_one(client: &Client, packed: Arc<Packed>) -> Result<(), CliError> 
             let chunk = tokio::task::spawn_blocking(move || from.chunk(at)).await;
             let chunk = chunk.map_err(|error| CliError::Other(error.to_string()))?;
             let chunk = chunk.map_err(|error| CliError::Other(format!("files: {error}")))?;
+            report(chunk.len() as u64);
             client.send_chunk(&hash, chunk).await?;
         }
     }

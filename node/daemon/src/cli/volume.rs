@@ -1,5 +1,7 @@
 //! `starling volume`: where named volumes are.
 
+mod archive;
+
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::process::ExitCode;
 
@@ -63,6 +65,8 @@ enum VolumeCommand {
         #[command(flatten)]
         connect: Connect,
     },
+    Export(archive::ExportArgs),
+    Import(archive::ImportArgs),
     /// Delete a volume that no task uses, with its data
     ///
     /// The next task that uses a volume of that name begins with an empty one.
@@ -147,6 +151,8 @@ pub(super) async fn volume(args: VolumeArgs) -> Result<ExitCode, CliError> {
                 output::line(&format!("deleted: {}", output::plain(&removed.volume)))?;
             }
         }
+        VolumeCommand::Export(args) => return archive::export(args).await,
+        VolumeCommand::Import(args) => return archive::import(args).await,
         VolumeCommand::Forget {
             name,
             json,

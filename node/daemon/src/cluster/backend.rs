@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
 use starling_api::{
-    Answer, ApiError, Changed, ClassView, CopyVolume, Drain, Event, ExecInput, ExecOutput,
-    ExecRequest, FaultRequest, FaultView, FaultsView, Health, ImageStatus, InterferenceView,
-    JobDetail, JobSummary, LogChunk, NodeRef, NodeView, PartitionView, ResidentsView, ResultsView,
-    ServiceView, Stopped, Submitted, TaskLog, TokenView, TraefikView, Triggered, VolumeDetail,
-    VolumeProgress, VolumeView, WhyView, codes,
+    Answer, ApiError, ArchiveProgress, Changed, ClassView, CopyVolume, Drain, Event, ExecInput,
+    ExecOutput, ExecRequest, ExportVolume, FaultRequest, FaultView, FaultsView, Health,
+    ImageStatus, ImportVolume, InterferenceView, JobDetail, JobSummary, LogChunk, NodeRef,
+    NodeView, PartitionView, ResidentsView, ResultsView, ServiceView, Stopped, Submitted, TaskLog,
+    TokenView, TraefikView, Triggered, VolumeDetail, VolumeProgress, VolumeView, WhyView, codes,
 };
 use starling_content::Store;
 use starling_engine::{Engine, Target};
@@ -395,6 +395,22 @@ impl Backend for Cluster {
 
     async fn volume(&self, volume: String) -> Result<VolumeDetail, ApiError> {
         self.inspect_volume(&volume).await
+    }
+
+    async fn export_volume(
+        &self,
+        volume: String,
+        request: ExportVolume,
+    ) -> Result<ItemStream<ArchiveProgress>, ApiError> {
+        self.export_archive(volume, request).await
+    }
+
+    async fn import_volume(
+        &self,
+        volume: String,
+        request: ImportVolume,
+    ) -> Result<ItemStream<ArchiveProgress>, ApiError> {
+        self.import_archive(volume, request).await
     }
 
     async fn copy_volume(

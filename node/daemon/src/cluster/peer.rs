@@ -241,7 +241,7 @@ mod tests {
     use data_encoding::HEXLOWER;
 
     use super::*;
-    use crate::content::Wanted;
+    use crate::content::{ArchiveRequest, Wanted};
     use crate::faults::{Block, What};
     use starling_wire::{Digest, VolumePart};
 
@@ -364,6 +364,17 @@ mod tests {
                 port: 53,
             },
             PeerRequest::Trigger(job),
+            PeerRequest::Content(ContentRequest::Archive(ArchiveRequest::Export {
+                volume: "db".into(),
+                kind: None,
+            })),
+            PeerRequest::Content(ContentRequest::Archive(ArchiveRequest::Import {
+                volume: "db".into(),
+                content: Digest([6; 32]),
+                from: NodeId([5; 32]),
+                kind: Some(starling_api::VolumeKind::Container),
+                force: true,
+            })),
         ]
     }
 

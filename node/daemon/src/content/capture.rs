@@ -334,6 +334,22 @@ fn users(engine: &Engine, volumes: &[String]) -> Vec<(TaskId, Epoch)> {
     open.map(|held| (held.task, held.epoch)).collect()
 }
 
+/// The `before` commands of a volume, each inside one running task of its job.
+pub(super) fn before_commands(engine: &Engine, volume: &str) -> Vec<Inside> {
+    let commands = engine.hosted().filter_map(|hosted| {
+        let line = &hosted.spec?.volume_copies.get(volume)?.before;
+        let held = engine
+            .held()
+            .find(|held| held.runs && held.task.job == hosted.job)?;
+        (!line.is_empty()).then(|| Inside {
+            task: held.task,
+            epoch: held.epoch,
+            command: ["sh", "-c", line].map(str::to_owned).to_vec(),
+        })
+    });
+    commands.collect()
+}
+
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ContentError> + Send + 'static,
 ) -> Result<T, CaptureError> {

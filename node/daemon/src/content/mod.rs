@@ -19,6 +19,7 @@ mod rate_limit;
 mod serve;
 mod spread;
 mod stage;
+mod volume_archives;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -43,6 +44,7 @@ pub(crate) use export::{Offer, Wanted};
 pub(crate) use fetch::{Label, Trouble};
 pub(crate) use keep::keep;
 pub(crate) use stage::Stage;
+pub(crate) use volume_archives::{ArchiveRequest, until_silent};
 
 /// How many contents are fetched at a time.
 const FETCHES: usize = 4;
@@ -75,6 +77,8 @@ pub(crate) enum ContentRequest {
     },
     /// What a task left behind there: an `Option<Results>` within a `Result`.
     Results(TaskId),
+    /// Exports or imports a volume: `ArchiveProgress` items, each within a `Result`.
+    Archive(ArchiveRequest),
 }
 
 /// The content service of a node. Clones are the same.

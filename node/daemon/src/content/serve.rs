@@ -46,6 +46,7 @@ impl Contents {
                 parts,
                 from,
             } => self.keep_volume((volume, parts, from), &mut reply).await,
+            ContentRequest::Archive(request) => self.answer_archive(request, &mut reply).await,
             ContentRequest::Results(task) => {
                 let answer = codec::encode(&Ok::<_, ApiError>(self.results_here(task)));
                 self.send(&answer, &mut reply).await

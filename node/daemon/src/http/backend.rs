@@ -11,11 +11,12 @@ use std::time::Duration;
 use futures::{Stream, StreamExt as _};
 use serde::{Deserialize, Serialize};
 use starling_api::{
-    Answer, ApiError, Changed, ClassView, CopyVolume, Drain, Event, ExecInput, ExecOutput,
-    ExecRequest, FaultRequest, FaultView, FaultsView, Health, ImageStatus, InterferenceView,
-    JobDetail, JobState, JobSummary, LogChunk, NodeRef, NodeState, NodeView, PartitionView,
-    ResidentsView, ResultsView, ServiceView, Stopped, Submitted, TaskLog, TaskRead, TokenView,
-    TraefikView, Triggered, VolumeDetail, VolumeProgress, VolumeView, WhyView, clipped, codes,
+    Answer, ApiError, ArchiveProgress, Changed, ClassView, CopyVolume, Drain, Event, ExecInput,
+    ExecOutput, ExecRequest, ExportVolume, FaultRequest, FaultView, FaultsView, Health,
+    ImageStatus, ImportVolume, InterferenceView, JobDetail, JobState, JobSummary, LogChunk,
+    NodeRef, NodeState, NodeView, PartitionView, ResidentsView, ResultsView, ServiceView, Stopped,
+    Submitted, TaskLog, TaskRead, TokenView, TraefikView, Triggered, VolumeDetail, VolumeProgress,
+    VolumeView, WhyView, clipped, codes,
 };
 use starling_content::Store;
 use starling_wire::{JobId, JobSpec, TaskId};
@@ -136,6 +137,26 @@ pub trait Backend: Send + Sync + 'static {
         &self,
         volume: String,
     ) -> impl Future<Output = Result<VolumeDetail, ApiError>> + Send {
+        std::future::ready(Err(ApiError::not_found("volume", &volume)))
+    }
+
+    /// Exports a volume to this node's content store, where the archive stays while the stream is open.
+    fn export_volume(
+        &self,
+        volume: String,
+        request: ExportVolume,
+    ) -> impl Future<Output = Result<ItemStream<ArchiveProgress>, ApiError>> + Send {
+        let _ = request;
+        std::future::ready(Err(ApiError::not_found("volume", &volume)))
+    }
+
+    /// Creates or replaces a volume from an archive in this node's content store.
+    fn import_volume(
+        &self,
+        volume: String,
+        request: ImportVolume,
+    ) -> impl Future<Output = Result<ItemStream<ArchiveProgress>, ApiError>> + Send {
+        let _ = request;
         std::future::ready(Err(ApiError::not_found("volume", &volume)))
     }
 

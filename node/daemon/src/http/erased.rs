@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use starling_api::{
-    Answer, ApiError, Changed, ClassView, CopyVolume, Drain, Event, ExecInput, ExecOutput,
-    ExecRequest, FaultRequest, FaultView, FaultsView, Health, ImageStatus, InterferenceView,
-    JobDetail, JobSummary, LogChunk, NodeRef, NodeView, PartitionView, ResidentsView, ResultsView,
-    ServiceView, Stopped, Submitted, TaskLog, TokenView, TraefikView, Triggered, VolumeDetail,
-    VolumeProgress, VolumeView, WhyView,
+    Answer, ApiError, ArchiveProgress, Changed, ClassView, CopyVolume, Drain, Event, ExecInput,
+    ExecOutput, ExecRequest, ExportVolume, FaultRequest, FaultView, FaultsView, Health,
+    ImageStatus, ImportVolume, InterferenceView, JobDetail, JobSummary, LogChunk, NodeRef,
+    NodeView, PartitionView, ResidentsView, ResultsView, ServiceView, Stopped, Submitted, TaskLog,
+    TokenView, TraefikView, Triggered, VolumeDetail, VolumeProgress, VolumeView, WhyView,
 };
 use starling_content::Store;
 use starling_wire::JobSpec;
@@ -41,6 +41,16 @@ pub(super) trait ErasedBackend: Send + Sync {
     fn classes(&self) -> Reply<'_, Answer<ClassView>>;
     fn forget_class(&self, class: String) -> Reply<'_, ()>;
     fn volumes(&self) -> Reply<'_, Answer<VolumeView>>;
+    fn export_volume(
+        &self,
+        volume: String,
+        request: ExportVolume,
+    ) -> Reply<'_, ItemStream<ArchiveProgress>>;
+    fn import_volume(
+        &self,
+        volume: String,
+        request: ImportVolume,
+    ) -> Reply<'_, ItemStream<ArchiveProgress>>;
     fn volume(&self, volume: String) -> Reply<'_, VolumeDetail>;
     fn copy_volume(
         &self,
@@ -143,6 +153,22 @@ impl<B: Backend> ErasedBackend for B {
 
     fn volumes(&self) -> Reply<'_, Answer<VolumeView>> {
         Box::pin(Backend::volumes(self))
+    }
+
+    fn export_volume(
+        &self,
+        volume: String,
+        request: ExportVolume,
+    ) -> Reply<'_, ItemStream<ArchiveProgress>> {
+        Box::pin(Backend::export_volume(self, volume, request))
+    }
+
+    fn import_volume(
+        &self,
+        volume: String,
+        request: ImportVolume,
+    ) -> Reply<'_, ItemStream<ArchiveProgress>> {
+        Box::pin(Backend::import_volume(self, volume, request))
     }
 
     fn volume(&self, volume: String) -> Reply<'_, VolumeDetail> {

@@ -21,7 +21,8 @@ use super::listen::Door;
 use super::page;
 use super::reply::Refusal;
 use super::routes::{
-    classes, content, events, faults, jobs, node_wide, nodes, services, tasks, traefik, volumes,
+    classes, content, events, faults, jobs, node_wide, nodes, services, tasks, traefik,
+    volume_archives, volumes,
 };
 
 /// What every handler gets.
@@ -106,6 +107,8 @@ fn collected() -> OpenApiRouter<App> {
         .routes(routes!(volumes::inspect))
         .routes(routes!(volumes::remove))
         .routes(routes!(volumes::copy))
+        .routes(routes!(volume_archives::export))
+        .routes(routes!(volume_archives::import))
         .routes(routes!(volumes::forget))
         .routes(routes!(services::list))
         .routes(routes!(events::events))

@@ -15,4 +15,5 @@ pub(super) mod nodes;
 pub(super) mod services;
 pub(super) mod tasks;
 pub(super) mod traefik;
+pub(super) mod volume_archives;
 pub(super) mod volumes;
