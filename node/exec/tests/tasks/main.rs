@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod endings;
+mod freezing;
 mod leases;
 mod leftovers;
 mod limits;
@@ -45,6 +46,8 @@ const TESTS: &[(&str, Test)] = tests! {
         a_token_file_is_there_as_long_as_its_task_may_go_on,
         stopping_the_unknown_is_final, shutdown_evicts_and_ends_the_runner,
         sigterm_makes_the_runner_leave_in_order;
+    freezing: all_processes_of_a_task_stop_and_resume, a_stop_ends_the_freeze,
+        tasks_resume_when_the_daemon_dies, the_next_daemon_thaws_if_the_guard_died_too;
     leftovers: what_a_task_started_dies_with_it, what_runs_beside_is_spared,
         a_stop_reaches_all_and_gives_them_their_grace, a_chain_of_processes_is_caught;
     leases: a_lease_ends_with_its_runner_standing_still,

@@ -2,6 +2,7 @@
 
 mod cached_addresses;
 mod callers;
+mod captured;
 mod checked;
 mod compose;
 mod copied;
