@@ -3,6 +3,7 @@
 
 pub(crate) mod classes;
 pub(crate) mod images;
+pub(crate) mod presence;
 pub mod request;
 pub(crate) mod runs;
 mod updates;

@@ -25,10 +25,14 @@ impl NodeService {
             let text = format!("an unexpected answer: {reply:?}");
             return Err(ApiError::internal(text));
         };
-        let owners = move |engine: &Engine| engine.job(job).map(|job| job.owners.len());
-        // It may be over and forgotten, or another's, by now.
-        let owners = self.read(owners).await?;
-        let warnings = owners.map(|owners| warn::warnings(partition, owners, copies));
+        let warnings = move |engine: &Engine| {
+            // It may be over and forgotten, or another's, by now.
+            let job = engine.job(job)?;
+            let mut warnings = warn::warnings(partition, job.owners.len(), copies);
+            warnings.extend(crate::convert::presence::offline_warning(engine, &job.spec));
+            Some(warnings)
+        };
+        let warnings = self.read(warnings).await?;
         Ok(Submitted {
             job: job.to_string(),
             tasks,

@@ -1,7 +1,9 @@
 //! How a job takes the place of another, in the API's words.
 
 use starling_api::{TaskState, UpdateState, UpdateView};
-use starling_engine::{Engine, Job, Task};
+use starling_engine::{Counts, Engine, Job, Task};
+
+use super::presence;
 
 /// How a job takes the place of an earlier one, if it does or did.
 pub(super) fn view(engine: &Engine, job: &Job) -> Option<UpdateView> {
@@ -12,7 +14,10 @@ pub(super) fn view(engine: &Engine, job: &Job) -> Option<UpdateView> {
         update if update.paused => UpdateState::Paused,
         _ => UpdateState::UnderWay,
     };
-    let ready = job.tasks.iter().filter(|task| is_ready(task) == Some(true));
+    let tasks = (0..).zip(&job.tasks);
+    let ready = tasks
+        .map(|(index, task)| presence::shown(engine, job, index, task))
+        .filter(|task| presence::state(engine, task) == task.state && is_ready(task) == Some(true));
     let reason = engine.update_reason(job.id).map(str::to_owned);
     Some(UpdateView {
         replaces: replaces.to_string(),
@@ -34,15 +39,15 @@ pub(super) fn is_ready(task: &Task) -> Option<bool> {
 }
 
 /// How many of a job's tasks wait for a place. Those that are not to have one wait for none.
-pub(super) fn pending(engine: &Engine, job: &Job) -> u32 {
+pub(super) fn pending(engine: &Engine, job: &Job, counts: Counts) -> u32 {
     if job.spec.schedule.is_some() {
         // What runs by the clock has no place itself.
         return 0;
     }
-    let placed = job.counts.starting + job.counts.running;
+    let placed = counts.starting + counts.running;
     match engine.quota(job) {
-        Some(quota) => job.counts.pending.min(quota.saturating_sub(placed)),
-        None => job.counts.pending,
+        Some(quota) => counts.pending.min(quota.saturating_sub(placed)),
+        None => counts.pending,
     }
 }
 

@@ -15,7 +15,7 @@ use starling_placement::Resources;
 use starling_wire::jobs::Progress;
 use starling_wire::{Health, JobId, JobSpec, NodeId};
 
-use super::{images, runs, updates};
+use super::{images, presence, runs, updates};
 use crate::http::request_from_spec;
 use crate::node::clock::Dates;
 
@@ -136,6 +136,7 @@ const fn amount(resources: &Resources) -> Amount {
 /// A job in numbers.
 pub(crate) fn summary(engine: &Engine, job: &Job, dates: Dates) -> JobSummary {
     let again = |task: &Task| task.moves + task.attempts.saturating_sub(1);
+    let counts = presence::counts(engine, job);
     JobSummary {
         id: job.id.to_string(),
         name: job.spec.name.clone(),
@@ -151,9 +152,9 @@ pub(crate) fn summary(engine: &Engine, job: &Job, dates: Dates) -> JobSummary {
         },
         submitted_at_ms: dates.millis(job.submitted),
         count: job.wanted(),
-        pending: updates::pending(engine, job),
-        starting: job.counts.starting,
-        running: job.counts.running,
+        pending: updates::pending(engine, job, counts),
+        starting: counts.starting,
+        running: counts.running,
         succeeded: job.counts.succeeded,
         failed: job.counts.failed,
         stopped: job.counts.stopped,
@@ -210,10 +211,14 @@ pub(crate) fn tasks(engine: &Engine, job: &Job, indexes: &[u32], dates: Dates) -
 }
 
 fn task_view(engine: &Engine, job: &Job, index: u32, task: &Task, dates: Dates) -> TaskView {
+    let waits_for = waits_for(engine, job, index, task);
+    let task = presence::shown(engine, job, index, task);
+    let shown = presence::state(engine, task);
+    let runs = shown == engine::TaskState::Running;
     TaskView {
         id: job.task_id(index).to_string(),
         index,
-        state: state(task.state),
+        state: state(shown),
         node: task.node.as_ref().map(|node| node_ref(engine, node)),
         epoch: task.epoch,
         attempts: task.attempts,
@@ -223,14 +228,14 @@ fn task_view(engine: &Engine, job: &Job, index: u32, task: &Task, dates: Dates) 
             .as_ref()
             .and_then(starling_wire::Outcome::exit_code),
         reason: task.outcome.as_ref().map(ToString::to_string),
-        started_at_ms: task.started.map(|at| dates.millis(at)),
+        started_at_ms: task
+            .started
+            .filter(|_| shown == task.state)
+            .map(|at| dates.millis(at)),
         ended_at_ms: task.ended.map(|at| dates.millis(at)),
-        health: task
-            .health
-            .filter(|_| task.state == engine::TaskState::Running)
-            .map(health),
-        ready: updates::is_ready(task),
-        waits_for: waits_for(engine, job, index, task),
+        health: task.health.filter(|_| runs).map(health),
+        ready: updates::is_ready(task).filter(|_| runs),
+        waits_for,
         progress: task.progress.as_ref().map(progress),
         promise: promise(engine, job, task),
     }
@@ -239,7 +244,7 @@ fn task_view(engine: &Engine, job: &Job, index: u32, task: &Task, dates: Dates) 
 /// How what a running task was promised fares.
 pub(super) fn promise(engine: &Engine, job: &Job, task: &Task) -> Option<PromiseView> {
     let most = job.spec.max_slowdown;
-    let is_due = most > 0 && task.state == engine::TaskState::Running;
+    let is_due = most > 0 && presence::state(engine, task) == engine::TaskState::Running;
     is_due.then(|| {
         let slowed = task.slowed;
         let told = |at| millis(engine.gossip().now().since(at));
@@ -286,13 +291,8 @@ pub(super) fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> 
         task.state,
         engine::TaskState::Starting | engine::TaskState::Running
     );
-    let absent = task.node.filter(|_| placed);
-    if let Some(since) = absent.and_then(|node| engine.absent_since(&node)) {
-        let away = engine.gossip().now().since(since).as_secs();
-        let most = job.spec.replace_after_ms / 1000;
-        return Some(format!(
-            "its node, out of sight for {away} s: it is placed anew after {most} s"
-        ));
+    if let Some(reason) = presence::waits_for(engine, job, index, task) {
+        return Some(reason);
     }
     if placed && (task.halting || job.state == engine::JobState::Stopping) {
         return Some("its end: it has been told to stop".to_owned());

@@ -11,6 +11,7 @@ use starling_placement::{Candidate, FitScore, Origin, Verdict};
 use starling_wire::jobs::Refusal;
 use starling_wire::{NodeId, TaskId};
 
+use super::presence;
 use super::views::{millis, node_ref, promise, state, waits_for};
 use crate::node::clock::Dates;
 
@@ -38,7 +39,10 @@ pub(crate) fn why(engine: &Engine, id: TaskId, dates: Dates) -> Option<WhyView> 
     );
     Some(WhyView {
         task: id.to_string(),
-        state: state(task.state),
+        state: state(presence::state(
+            engine,
+            presence::shown(engine, job, id.index, task),
+        )),
         decided_at_ms: decision.map(|decision| dates.of_millis(decision.at_us / 1_000)),
         batch: decision.map_or(0, |decision| decision.batch),
         waits_for: waits_for(engine, job, id.index, task),
