@@ -82,6 +82,13 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         ("places-parts", places(vec![vec![1, 2, 3].into()])),
         ("leave-group", JobMessage::LeaveGroup),
         ("group-full", JobMessage::GroupFull),
+        (
+            "evacuate",
+            JobMessage::Evacuate {
+                tasks: vec![(task(0), 7)],
+                urgent: true,
+            },
+        ),
         ("volumes", JobMessage::Volumes(vec![home, given_up])),
         ("volumes-sum", JobMessage::VolumesSum(StaticHash([7; 16]))),
     ];

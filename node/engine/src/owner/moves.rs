@@ -30,7 +30,7 @@ const NO_ROOM: Duration = Duration::from_secs(1);
 const MAX_ATTEMPTS: u32 = 3;
 
 const EVACUATED: &str = "its node is draining";
-const STOPPED: &str = "it was stopped on request and is replaced";
+pub(super) const STOPPED: &str = "it was stopped on request and is replaced";
 
 /// The state of the old placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

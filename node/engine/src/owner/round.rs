@@ -468,7 +468,8 @@ fn prefer(
     need: &Need<'_>,
     is_preferred: impl Fn(&Known<'_, NodeId>) -> bool,
 ) {
-    let is_able = |known: &Known<'_, NodeId>| could_ever(need, &known.facts).is_ok();
+    let is_able =
+        |known: &Known<'_, NodeId>| !known.load.draining && could_ever(need, &known.facts).is_ok();
     if view
         .iter()
         .any(|known| is_able(known) && is_preferred(known))

@@ -66,7 +66,11 @@ impl Owner {
             Some(from),
             detail.clone(),
         );
-        let pause = Duration::from_millis(100 * u64::from(task.moves)).min(MAX_MOVE_PAUSE);
+        let pause = match self.moves.reason(id, task.epoch) {
+            // Its node may be the best place again, but refuses the task until its end has been acknowledged.
+            Some(super::moves::STOPPED) => ctx.config.resend / 2,
+            _ => Duration::from_millis(100 * u64::from(task.moves)).min(MAX_MOVE_PAUSE),
+        };
         task.moves += 1;
         task.note_past(ctx.now, from, detail);
         // The epoch is used up: a delayed report of the copy that has ended is not believed.
