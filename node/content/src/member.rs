@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use data_encoding::BASE64_NOPAD;
-use rustix::fs::{XattrFlags, fgetxattr, flistxattr, lsetxattr};
+use rustix::fs::{XattrFlags, fgetxattr, flistxattr, flistxattr_query, lsetxattr};
 use rustix::io::Errno;
 use tar::{Builder, Entry, EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
@@ -25,7 +25,7 @@ const XATTR_BASE64: &str = "LIBARCHIVE.xattr.";
 /// The kernel's limit for a value and for a list of names.
 const MAX_XATTR: usize = 64 << 10;
 
-/// What an archive records of every member.
+/// The metadata of an archive member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Attributes {
     pub(crate) mode: u32,
@@ -103,7 +103,9 @@ fn make_sparse(header: &mut Header, extents: &Extents) -> Vec<u8> {
     header.set_entry_type(EntryType::GNUSparse);
     // An empty extent marks the end of the file.
     let ranges = extents.ranges.iter().cloned();
-    let mut ranges = ranges.chain(std::iter::once(extents.len..extents.len)).peekable();
+    let mut ranges = ranges
+        .chain(std::iter::once(extents.len..extents.len))
+        .peekable();
     let mut fill = |slots: &mut [GnuSparseHeader]| {
         for (slot, range) in slots.iter_mut().zip(&mut ranges) {
             slot.set_offset(range.start);
@@ -147,14 +149,17 @@ fn is_portable(name: &str) -> bool {
 impl Xattrs {
     fn of_file(file: &File) -> io::Result<Self> {
         let mut xattrs = Vec::new();
-        // An empty buffer asks for the size. Most files have none.
-        if matches!(flistxattr(file, &mut [0u8; 0][..]), Ok(0) | Err(Errno::NOTSUP)) {
+        // Most files have none.
+        if matches!(flistxattr_query(file), Ok(0) | Err(Errno::NOTSUP)) {
             return Ok(Self(xattrs));
         }
         let (mut names, mut value) = (vec![0u8; MAX_XATTR], vec![0u8; MAX_XATTR]);
         let len = flistxattr(file, &mut names[..])?;
         let names = names[..len].split(|byte| *byte == 0);
-        for name in names.flat_map(str::from_utf8).filter(|name| is_portable(name)) {
+        for name in names
+            .flat_map(str::from_utf8)
+            .filter(|name| is_portable(name))
+        {
             match fgetxattr(file, name, &mut value[..]) {
                 Ok(len) => xattrs.push((name.to_owned(), value[..len].to_vec())),
                 Err(Errno::NODATA) => {}
@@ -180,7 +185,10 @@ impl Xattrs {
 
     fn records(&self) -> Vec<(String, Vec<u8>)> {
         let record = |(name, value): &(String, Vec<u8>)| match value.contains(&b'\n') {
-            true => (format!("{XATTR_BASE64}{name}"), BASE64_NOPAD.encode(value).into_bytes()),
+            true => (
+                format!("{XATTR_BASE64}{name}"),
+                BASE64_NOPAD.encode(value).into_bytes(),
+            ),
             false => (format!("{XATTR}{name}"), value.clone()),
         };
         self.0.iter().map(record).collect()

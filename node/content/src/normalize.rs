@@ -27,15 +27,24 @@ const COMPRESSED: [&[u8]; 4] = [b"\x1f\x8b", b"BZh9", b"\xfd7zXZ", b"\x28\xb5\x2
 /// Blocks to put before an archive so that it carries a comment, which tar programs ignore.
 pub fn comment_header(comment: &str) -> Vec<u8> {
     // The length of a PAX record includes its own digits.
-    let record = |len: usize| format!("{len} comment={comment}\n");
-    let record = record(record(record(0).len()).len());
+    let body = format!(" comment={comment}\n");
+    let mut len = body.len();
+    while len.to_string().len() + body.len() != len {
+        len += 1;
+    }
+    let record = format!("{len}{body}");
     let mut header = Header::new_ustar();
     header.as_old_mut().name[..17].copy_from_slice(b"pax_global_header");
     header.set_entry_type(EntryType::XGlobalHeader);
     header.set_mode(0o644);
     header.set_size(record.len() as u64);
     header.set_cksum();
-    [header.as_bytes(), record.as_bytes(), padding(record.len() as u64)].concat()
+    [
+        header.as_bytes(),
+        record.as_bytes(),
+        padding(record.len() as u64),
+    ]
+    .concat()
 }
 
 /// Rewrites a tar archive so that its members are in the directory `top`, and returns its comment. If the first member is
@@ -83,10 +92,11 @@ impl<R: Read> Read for Strict<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.from.read(buffer)?;
         if count == 0 && !buffer.is_empty() {
-            return Err(io::Error::other("it is truncated, or not a tar archive"));
+            return Err(io::Error::other("it is truncated"));
         }
         let left = self.budget.get().checked_sub(count as u64);
-        self.budget.set(left.ok_or_else(|| io::Error::other("a header is too large"))?);
+        self.budget
+            .set(left.ok_or_else(|| io::Error::other("a header is too large"))?);
         Ok(count)
     }
 }
@@ -118,7 +128,7 @@ impl<W: Write> Rewriter<'_, W> {
         let mut comment = None;
         for entry in archive.entries()? {
             let mut entry = entry.map_err(|error| match self.prefix {
-                None => io::Error::other(format!("it is not a tar archive ({error})")),
+                None => io::Error::other("it is truncated, or not a tar archive"),
                 Some(_) => error,
             })?;
             if entry.header().entry_type() == EntryType::XGlobalHeader {
@@ -138,7 +148,9 @@ impl<W: Write> Rewriter<'_, W> {
         let mut block = vec![0; CHUNK];
         while let count @ 1.. = rest.read(&mut block)? {
             if block[..count].iter().any(|byte| *byte != 0) {
-                return Err(io::Error::other("it is damaged: data follows its end marker"));
+                return Err(io::Error::other(
+                    "it is damaged: data follows its end marker",
+                ));
             }
         }
         if self.members.is_empty() {
@@ -152,7 +164,8 @@ impl<W: Write> Rewriter<'_, W> {
         let kind = entry.header().entry_type();
         let attributes = attributes(entry)?;
         let is_top = kind.is_dir() && path == self.top;
-        self.prefix.get_or_insert(if is_top { self.top } else { Path::new("") });
+        self.prefix
+            .get_or_insert(if is_top { self.top } else { Path::new("") });
         let path = self.rebase(path)?;
         if self.members.is_empty() && path != self.top {
             let top = Attributes {
@@ -188,7 +201,11 @@ impl<W: Write> Rewriter<'_, W> {
         let outside = || io::Error::other("its path or link target leaves the volume");
         let prefix = self.prefix.unwrap_or_else(|| Path::new(""));
         let mut rebased = self.top.to_owned();
-        for part in path.strip_prefix(prefix).map_err(|_| outside())?.components() {
+        for part in path
+            .strip_prefix(prefix)
+            .map_err(|_| outside())?
+            .components()
+        {
             match part {
                 Component::CurDir => {}
                 Component::Normal(name) if name.len() <= MAX_PATH.1 => rebased.push(name),
@@ -223,7 +240,9 @@ impl<W: Write> Rewriter<'_, W> {
             None => {}
         }
         if self.members.len() > MAX_MEMBERS {
-            return Err(io::Error::other(format!("there are more than {MAX_MEMBERS} files")));
+            return Err(io::Error::other(format!(
+                "there are more than {MAX_MEMBERS} files"
+            )));
         }
         self.to.write_all(&attributes.header(path, member)?)
     }
@@ -263,7 +282,8 @@ impl<W: Write> Rewriter<'_, W> {
 fn attributes(entry: &mut Entry<'_, impl Read>) -> io::Result<Attributes> {
     let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
     if records.any(|record| record.key_bytes().starts_with(b"GNU.sparse.")) {
-        let problem = "PAX sparse files are not supported; create the archive with `tar --format=gnu`";
+        let problem =
+            "PAX sparse files are not supported; create the archive with `tar --format=gnu`";
         return Err(io::Error::other(problem));
     }
     let xattrs = Xattrs::of_entry(entry)?;

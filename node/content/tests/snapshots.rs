@@ -214,7 +214,7 @@ fn only_new_chunks_count_against_the_cache() {
         bench.capture(Holes::Keep),
         Err(ContentError::Full { .. })
     ));
-    // Generations that nobody holds make room at once.
+    // Released generations are evicted at once.
     drop((first, unchanged, changed));
     bench.capture(Holes::Keep).unwrap();
 }

@@ -48,6 +48,11 @@ impl Cluster {
         volume: String,
         request: ImportVolume,
     ) -> Result<ItemStream<ArchiveProgress>, ApiError> {
+        let content = request.content.parse::<Digest>().ok();
+        let content = content.filter(|content| self.contents.store().is_whole(*content));
+        let content = content.ok_or_else(|| ApiError::not_found("content", &request.content))?;
+        // Before any refusal, so that an unused archive does not occupy the cache.
+        let hold = self.contents.store().hold_transient(content);
         if !is_name(&volume) {
             let remedy = "use at least two letters, digits, `_`, `.` and `-`, and begin with a letter or digit";
             return Err(ApiError::invalid(
@@ -56,9 +61,6 @@ impl Cluster {
                 remedy,
             ));
         }
-        let content = request.content.parse::<Digest>().ok();
-        let content = content.filter(|content| self.contents.store().is_whole(*content));
-        let content = content.ok_or_else(|| ApiError::not_found("content", &request.content))?;
         let from = parse(&self.me)?;
         let wanted = match &request.node {
             Some(node) => Some(self.member(node).await?.unwrap_or(from)),
@@ -68,7 +70,6 @@ impl Cluster {
             Err(error) if error.code == codes::NOT_FOUND => wanted.unwrap_or(from),
             home => import_target(&home?, wanted, from, request.force)?,
         };
-        let hold = self.contents.store().hold_transient(content);
         let request = ArchiveRequest::Import {
             volume,
             content,

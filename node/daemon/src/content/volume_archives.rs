@@ -546,7 +546,7 @@ fn unavailable(text: &str) -> ApiError {
     ApiError::new(codes::UNAVAILABLE, text)
 }
 
-/// Reads content and counts its bytes. Fails once nobody else has the counter, which cancels the reader's work.
+/// Reads content and counts its bytes. Dropping the other reference to the counter cancels the reading.
 struct Counted(Chunks, Arc<AtomicU64>);
 
 impl Read for Counted {

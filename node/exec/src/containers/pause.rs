@@ -18,7 +18,7 @@ pub(crate) struct Pausable {
     name: String,
 }
 
-/// What another process needs to unpause a container.
+/// Identifies a paused container for another process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ContainerAddress {
     socket: PathBuf,

@@ -80,6 +80,6 @@ pub(crate) fn guard_main(mut args: impl Iterator<Item = OsString>) -> io::Result
         }
     }
     // After a normal thaw the journal is gone, and this does nothing.
-    runtime.block_on(Journal { path }.recover());
+    runtime.block_on(Journal::load(path).recover());
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -32,20 +33,30 @@ pub(super) enum Step {
 #[derive(Clone, Debug)]
 pub(super) struct Journal {
     pub(super) path: PathBuf,
+    /// Also in memory: the guard may remove the file while a stalled daemon is about to take a step.
+    steps: Arc<Mutex<Vec<Step>>>,
 }
 
 impl Journal {
+    /// Reads a journal. A missing one has no steps.
+    pub(super) fn load(path: PathBuf) -> Self {
+        let text = fs::read_to_string(&path).unwrap_or_default();
+        let steps = text.lines().flat_map(serde_json::from_str).collect();
+        let steps = Arc::new(Mutex::new(steps));
+        Self { path, steps }
+    }
+
     pub(super) fn create(dir: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let path = dir.join(format!("{}-{}", procfs::boot_id(), monotonic()));
-        File::create_new(&path).map(|_| Self { path })
+        File::create_new(&path).map(|_| Self::load(path))
     }
 
     /// The journals in `dir`. Those from before the machine's last boot are removed.
     pub(super) fn all(dir: &Path) -> Vec<Self> {
         let boot = procfs::boot_id();
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-        let journals = entries.map(|entry| Self { path: entry.path() });
+        let journals = entries.map(|entry| Self::load(entry.path()));
         let (current, stale): (Vec<_>, Vec<_>) =
             journals.partition(|journal| journal.id().starts_with(&boot));
         stale.iter().for_each(Self::remove);
@@ -58,18 +69,19 @@ impl Journal {
         name.to_string_lossy().into_owned()
     }
 
-    /// Fails once the journal has been removed, so no step follows the guard's thaw.
+    /// Fails once the guard has removed the file.
     pub(super) fn append(&self, step: &Step) -> io::Result<()> {
         let line = serde_json::to_string(step)? + "\n";
-        File::options()
-            .append(true)
-            .open(&self.path)?
-            .write_all(line.as_bytes())
+        let mut file = File::options().append(true).open(&self.path)?;
+        file.write_all(line.as_bytes())?;
+        let mut steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
+        steps.push(step.clone());
+        Ok(())
     }
 
     pub(super) fn steps(&self) -> Vec<Step> {
-        let text = fs::read_to_string(&self.path).unwrap_or_default();
-        text.lines().flat_map(serde_json::from_str).collect()
+        let steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
+        steps.clone()
     }
 
     /// Lets all tasks run again. Returns false if an engine did not answer.

@@ -65,7 +65,7 @@ impl Frozen {
 
     /// Thaws the tasks and returns the duration of the freeze. Fails unless they were frozen all the time.
     pub async fn thaw(self) -> Result<Duration, FreezeError> {
-        // If the freeze has ended already, its outcome says why.
+        // If the freeze has ended already, its outcome gives the reason.
         let _ = self.release.send(());
         self.outcome.await.map_err(io::Error::other)?
     }
@@ -266,7 +266,7 @@ impl Freeze {
 
     async fn stop_all(&self, journal: &Journal) -> Result<(), FreezeError> {
         for container in &self.containers {
-            // A container that somebody else has paused stays paused.
+            // A container that a user has paused stays paused.
             if container.is_running().await.map_err(FreezeError::Engine)? {
                 journal.append(&Step::Paused(container.address()))?;
                 if let Err(problem) = container.pause().await {
