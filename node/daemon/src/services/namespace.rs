@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::TryStreamExt as _;
 use rtnetlink::packet_route::address::AddressAttribute;
-use rtnetlink::packet_route::link::{InfoData, InfoVeth};
+use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
 use starling_wire::Transport;
@@ -18,6 +18,8 @@ use super::handover::{Handover, Label, Listener, Registered};
 
 /// What its interface is called inside.
 const INSIDE: &str = "eth0";
+/// Prefix of the name of its interface on the machine.
+const OUTSIDE: &str = "starling";
 
 /// See above. Everything of it goes when it is dropped.
 pub(super) struct Namespace {
@@ -58,7 +60,10 @@ impl Namespace {
     pub(super) async fn on(bridge: u32, handover: &Handover) -> Result<Self, String> {
         let file = match handover.get(Label::Namespace(bridge)) {
             Some(inherited) => inherited,
-            None => Self::make(|pair| pair.controller(bridge)).await?.0,
+            None => {
+                detach_stale(bridge).await?;
+                Self::make(|pair| pair.controller(bridge)).await?.0
+            }
         };
         Self::enter(file, bridge, handover).await
     }
@@ -106,7 +111,7 @@ impl Namespace {
             .name(INSIDE.to_owned())
             .setns_by_fd(file.as_raw_fd())
             .build();
-        let name = format!("starling{:07x}", rand::random::<u32>() >> 4);
+        let name = format!("{OUTSIDE}{:07x}", rand::random::<u32>() >> 4);
         let pair = LinkVeth::new(&name, INSIDE)
             .set_info_data(InfoData::Veth(InfoVeth::Peer(inside)))
             .up();
@@ -138,6 +143,23 @@ impl Namespace {
         let bind = || run_in(&self.file, || Listener::bind(transport, at));
         self.handover.listener(inode, transport, at, bind)
     }
+}
+
+/// Removes earlier namespaces from a bridge. A socket that is still closing keeps its namespace alive after the daemon has
+/// exited, and that namespace would answer for the same addresses.
+async fn detach_stale(bridge: u32) -> Result<(), String> {
+    let machine = connect().map_err(|error| error.to_string())?;
+    let links = machine.link().get().execute();
+    let links: Vec<_> = links.try_collect().await.map_err(in_words)?;
+    let is_ours = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::IfName(name) if name.starts_with(OUTSIDE));
+    for link in links {
+        let is_attached = link.attributes.contains(&LinkAttribute::Controller(bridge));
+        if is_attached && link.attributes.iter().any(is_ours) {
+            // It may have gone by itself in the meantime.
+            let _ = machine.link().del(link.header.index).execute().await;
+        }
+    }
+    Ok(())
 }
 
 async fn index_of(network: &Handle, interface: String) -> Result<u32, String> {

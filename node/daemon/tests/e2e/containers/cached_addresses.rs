@@ -31,8 +31,8 @@ services:
 /// Repeats a script in a service's container until it succeeds with output that contains `expected`.
 async fn output(world: &World, service: &str, script: &str, expected: &str) -> String {
     until(script, SOON, async || {
-        let ran = world.cli(0, &["exec", service, "--", "sh", "-c", script]);
-        let ran = ran.await;
+        let args = ["exec", service, "--", "sh", "-c", script];
+        let ran = world.cli(0, &args).await;
         match ran.code == 0 && ran.out.contains(expected) {
             true => Ok(ran.out.trim().to_owned()),
             false => Err(format!("{ran:?}")),
