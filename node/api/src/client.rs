@@ -2,6 +2,7 @@
 
 mod transport;
 mod volume_archives;
+mod volumes;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -28,6 +28,7 @@ mod traefik;
 mod update;
 mod volume;
 mod volume_archive;
+mod volume_status;
 mod why;
 
 pub use class::{CellView, ClassView, ForgetClass, InterferenceView, NeighbourView, ObserverView};
@@ -71,6 +72,7 @@ pub use volume::{
     VolumeUser, VolumeView,
 };
 pub use volume_archive::{ArchiveProgress, ExportVolume, ImportVolume, VolumeArchive, VolumeKind};
+pub use volume_status::{AdoptVolume, PromoteVolume, VolumeLeftover, VolumeList, VolumeStatus};
 pub use why::{
     CandidateView, HistoryLine, OfferView, OriginView, PredictedView, ScorePart, VerdictView,
     WhyView,

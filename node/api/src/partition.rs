@@ -56,6 +56,9 @@ pub struct DuplicateView {
     pub stopped: NodeRef,
     /// By which policy of its job.
     pub reconcile: ReconcilePolicy,
+    /// The volume that decided instead of that policy: the task at the volume's home continues.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
     /// For how long both ran, in milliseconds, until the other had ended.
     pub both_ms: u64,
 }

@@ -23,6 +23,8 @@ mod tokens;
 mod updates;
 mod volume_archives;
 mod volume_moves;
+mod volume_recovery;
+mod volume_status;
 mod volumes;
 mod warn;
 

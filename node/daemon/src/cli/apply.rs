@@ -223,6 +223,8 @@ pub(super) async fn apply(args: ApplyArgs) -> Result<ExitCode, CliError> {
     file.bring(Some(&client)).await?;
     images::build(&client, &mut file.wanted.jobs).await?;
     file.on_each(&client).await?;
+    let jobs = file.wanted.jobs.iter().map(|one| &one.job);
+    super::volume_status::warn_of_two_nodes(&client, jobs).await;
     if let [one] = &file.wanted.jobs[..]
         && one.job.project.is_none()
     {

@@ -57,6 +57,7 @@ mod up_args;
 mod updates;
 pub(crate) mod values;
 mod volume;
+mod volume_status;
 mod wait;
 mod why;
 

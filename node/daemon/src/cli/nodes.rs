@@ -82,7 +82,9 @@ pub(super) async fn nodes(args: NodesArgs) -> Result<ExitCode, CliError> {
 
 pub(super) async fn drain(args: DrainArgs) -> Result<ExitCode, CliError> {
     let client = args.connect.client()?;
-    told(&client.drain(&args.node, args.deadline).await?, args.json)
+    let drain = client.drain(&args.node, args.deadline).await?;
+    super::volume_status::warn_of_drain(&client, &drain.node, args.deadline.is_some()).await;
+    told(&drain, args.json)
 }
 
 pub(super) async fn undrain(args: UndrainArgs) -> Result<ExitCode, CliError> {

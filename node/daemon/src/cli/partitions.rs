@@ -100,10 +100,11 @@ fn side_lines(side: &SideView, lines: &mut Vec<String>) {
         "    found two copies of {tasks}, for {both} in all"
     ));
     for two in side.duplicates.iter().take(LISTED) {
-        let why = match two.reconcile {
-            ReconcilePolicy::Original => "it was the original",
-            ReconcilePolicy::Replacement => "it was the replacement",
-            ReconcilePolicy::LongestRunning => "it had run longest",
+        let why = match (&two.volume, two.reconcile) {
+            (Some(volume), _) => &format!("its volume {} is there", output::plain(volume)),
+            (None, ReconcilePolicy::Original) => "it was the original",
+            (None, ReconcilePolicy::Replacement) => "it was the replacement",
+            (None, ReconcilePolicy::LongestRunning) => "it had run longest",
         };
         lines.push(format!(
             "      {}: the one on {} went on, {why}; the one on {} was stopped; both ran for {}",

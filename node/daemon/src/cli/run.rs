@@ -310,6 +310,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, CliError> {
     if let Some(text) = compose::gathered(&job) {
         output::note(&format!("warning: {}", output::plain(&text)));
     }
+    super::volume_status::warn_of_two_nodes(&client, [&job]).await;
     files::send(&client, &mut job, Path::new("")).await?;
     submit(&client, &job, &submitting).await
 }

@@ -7,16 +7,16 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use starling_api::{Client, CopyVolume, NodeState, VolumeDetail, VolumeProgress, VolumeView};
+use starling_api::{
+    AdoptVolume, Client, CopyVolume, PromoteVolume, Streamed, VolumeProgress, VolumeView,
+};
 
 use super::connect::Connect;
 use super::error::CliError;
-use super::output::{self, Style, Tone};
-use super::ps::silent;
-use super::table::Rows;
-use super::units;
+use super::output;
+use super::volume_status;
 
-/// Show where named volumes are, copy, move and delete them, or give them up
+/// List, copy, move, recover and delete named volumes
 ///
 /// The first task that uses a volume makes its node the volume's home. From then on tasks that use it run there, and
 /// wait while that node is away.
@@ -28,7 +28,7 @@ pub(super) struct VolumeArgs {
 
 #[derive(Subcommand, Debug)]
 enum VolumeCommand {
-    /// List the volumes, each with the node that has its data
+    /// List the volumes with their homes, copies, errors and leftovers
     Ls {
         /// Print JSON
         #[arg(long)]
@@ -67,12 +67,57 @@ enum VolumeCommand {
     },
     Export(archive::ExportArgs),
     Import(archive::ImportArgs),
-    /// Delete a volume that no task uses, with its data
+    /// Continue from a copy of a volume whose home is gone or has lost the data
+    ///
+    /// The volumes that are copied together with it are promoted too. Writes since the copy are missing. Data that the
+    /// old home still has becomes a leftover.
+    Promote {
+        /// The volume's name
+        name: String,
+        /// The new home. By default the old home if it is reachable, else the node with the newest copy
+        node: Option<String>,
+        /// Use the previous generation of the copy. The new home is the node that has it
+        #[arg(long)]
+        older: bool,
+        /// Promote even if the home is reachable and has its data. Running tasks are restarted
+        #[arg(long)]
+        force: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Declare the data on a node to be the volume, and make that node its home
+    ///
+    /// Use it after a reinstall that kept the data, or after moving a disk. A former home adopts its latest leftover. On
+    /// a home that has lost the data, it accepts an empty volume.
+    Adopt {
+        /// The volume's name
+        name: String,
+        /// The node that has the data
+        node: String,
+        /// Adopt even if that replaces a reachable home, or replaces copies by empty or old data
+        #[arg(long)]
+        force: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Delete a volume that no task uses, with its data and leftovers
     ///
     /// The next task that uses a volume of that name begins with an empty one.
     Rm {
         /// The volume's name
         name: String,
+        /// Delete it even if it has copies, which are discarded too
+        #[arg(long)]
+        force: bool,
+        /// Delete only its leftovers, and keep the volume
+        #[arg(long, conflicts_with = "force")]
+        leftovers: bool,
         /// Do not ask
         #[arg(long, short)]
         yes: bool,
@@ -84,11 +129,14 @@ enum VolumeCommand {
     },
     /// Give up the data of a volume whose node is gone for good
     ///
-    /// The next task that uses the volume may start on any node, with an empty one. What the old node has is not
-    /// removed, and does not count any more if that comes back.
+    /// The next task that uses the volume may start on any node, with an empty one. If the old node comes back, its
+    /// data becomes a leftover. To continue from a copy, use `promote` instead.
     Forget {
         /// The volume's name
         name: String,
+        /// Forget it even if it has copies, which are discarded
+        #[arg(long)]
+        force: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -100,28 +148,13 @@ enum VolumeCommand {
 pub(super) async fn volume(args: VolumeArgs) -> Result<ExitCode, CliError> {
     match args.command {
         VolumeCommand::Ls { json, connect } => {
-            let volumes = connect.client()?.volumes().await?;
-            if json {
-                output::json(&volumes)?;
-            } else if volumes.items.is_empty() {
-                output::note("no task has used a named volume yet");
-            } else {
-                output::line(&volumes_table(&volumes.items, Style::of_stdout()))?;
-                silent(&volumes.silent);
-            }
+            volume_status::list(&connect.client()?, json).await?;
         }
         VolumeCommand::Inspect {
             name,
             json,
             connect,
-        } => {
-            let volume = connect.client()?.volume(&name).await?;
-            if json {
-                output::json(&volume)?;
-            } else {
-                output::line(&detail(&volume))?;
-            }
-        }
+        } => volume_status::inspect(&connect.client()?, &name, json).await?,
         VolumeCommand::Copy {
             name,
             node,
@@ -129,36 +162,74 @@ pub(super) async fn volume(args: VolumeArgs) -> Result<ExitCode, CliError> {
             json,
             connect,
         } => copy(&connect.client()?, &name, CopyVolume { node, moves }, json).await?,
+        VolumeCommand::Promote {
+            name,
+            node,
+            older,
+            force,
+            json,
+            connect,
+        } => {
+            let mut request = PromoteVolume::default();
+            (request.node, request.older, request.force) = (node, older, force);
+            let promoted = connect.client()?.promote_volume(&name, &request).await?;
+            recovered(promoted, "promoted", json).await?;
+        }
+        VolumeCommand::Adopt {
+            name,
+            node,
+            force,
+            json,
+            connect,
+        } => {
+            let mut request = AdoptVolume::default();
+            (request.node, request.force) = (node, force);
+            let adopted = connect.client()?.adopt_volume(&name, &request).await?;
+            recovered(adopted, "adopted", json).await?;
+        }
         VolumeCommand::Rm {
             name,
+            force,
+            leftovers,
             yes,
             json,
             connect,
         } => {
             let client = connect.client()?;
             if !yes {
-                let volume = client.volume(&name).await?;
-                confirm(&format!(
-                    "All data of volume {} on {} will be deleted.",
-                    output::plain(&volume.name),
-                    output::plain(volume.node.label())
-                ))?;
+                confirm(&volume_status::deletion(&client, &name, leftovers).await?)?;
             }
-            let removed = client.remove_volume(&name).await?;
+            let (removed, what) = match (leftovers, force) {
+                (true, _) => (
+                    client.remove_volume_leftovers(&name).await?,
+                    "the leftovers of ",
+                ),
+                (false, true) => (client.force_remove_volume(&name).await?, ""),
+                (false, false) => (client.remove_volume(&name).await?, ""),
+            };
             if json {
                 output::json(&removed)?;
             } else {
-                output::line(&format!("deleted: {}", output::plain(&removed.volume)))?;
+                output::line(&format!(
+                    "deleted: {what}{}",
+                    output::plain(&removed.volume)
+                ))?;
             }
         }
         VolumeCommand::Export(args) => return archive::export(args).await,
         VolumeCommand::Import(args) => return archive::import(args).await,
         VolumeCommand::Forget {
             name,
+            force,
             json,
             connect,
         } => {
-            let forgotten = connect.client()?.forget_volume(&name).await?;
+            let client = connect.client()?;
+            let forgotten = if force {
+                client.force_forget_volume(&name).await?
+            } else {
+                client.forget_volume(&name).await?
+            };
             if json {
                 output::json(&forgotten)?;
             } else {
@@ -170,6 +241,27 @@ pub(super) async fn volume(args: VolumeArgs) -> Result<ExitCode, CliError> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Waits for a promotion or an adoption, and shows the new home.
+async fn recovered(
+    mut answer: Streamed<VolumeView>,
+    done: &str,
+    json: bool,
+) -> Result<(), CliError> {
+    let Some(home) = answer.next().await.transpose()? else {
+        let text = "the daemon ended before it answered; `starling volume ls` shows the result";
+        return Err(CliError::Other(text.to_owned()));
+    };
+    if json {
+        return Ok(output::json(&home)?);
+    }
+    let text = format!(
+        "{done}: tasks that use {} run on {}",
+        home.name,
+        home.node.label()
+    );
+    Ok(output::line(&output::plain(&text))?)
 }
 
 /// Copies a volume, and shows how far that is.
@@ -219,131 +311,5 @@ fn confirm(what: &str) -> Result<(), CliError> {
     match answer.trim() {
         "y" | "Y" | "yes" => Ok(()),
         _ => Err(CliError::Other("nothing was done".to_owned())),
-    }
-}
-
-fn detail(volume: &VolumeDetail) -> String {
-    let mut lines = vec![(
-        "node",
-        format!(
-            "{} ({})",
-            output::plain(volume.node.label()),
-            state(volume.node_state).1
-        ),
-    )];
-    if let Some(size) = volume.size {
-        lines.push(("size", units::bytes(size)));
-    }
-    if let Some(problem) = &volume.problem {
-        lines.push(("problem", output::plain(problem)));
-    }
-    for copy in &volume.copies {
-        let (node, now) = (output::plain(copy.node.label()), units::now_ms());
-        let away = match copy.node_state {
-            Some(NodeState::Alive | NodeState::Suspect) => "",
-            _ => ", out of sight",
-        };
-        let (size, age) = (units::bytes(copy.size), units::ago(now, copy.taken_at_ms));
-        lines.push(("copy", format!("on {node}{away}: {size}, {age}")));
-    }
-    for user in &volume.tasks {
-        let name = match &*user.name {
-            "" => String::new(),
-            name => format!(" ({})", output::plain(name)),
-        };
-        lines.push(("used by", format!("{}{name}", user.task)));
-    }
-    let lines = lines.iter().map(|(key, value)| format!("{key:<8} {value}"));
-    lines.collect::<Vec<_>>().join("\n")
-}
-
-/// How the node of a volume is.
-const fn state(node: Option<NodeState>) -> (Tone, &'static str) {
-    match node {
-        Some(NodeState::Alive) => (Tone::Plain, "there"),
-        Some(NodeState::Left) => (Tone::Bad, "has left the cluster"),
-        _ => (Tone::Bad, "out of sight"),
-    }
-}
-
-fn volumes_table(volumes: &[VolumeView], style: Style) -> String {
-    let mut rows = Rows::new(&["VOLUME", "NODE", "STATE"]);
-    for volume in volumes {
-        let (tone, state) = state(volume.node_state);
-        let node = volume.node.label().to_owned();
-        rows.row(tone, [volume.name.clone(), node, state.to_owned()]);
-    }
-    rows.render(style)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use starling_api::{NodeRef, VolumeCopyView, VolumeUser};
-
-    #[test]
-    fn a_volume_is_shown_with_its_size_and_users() {
-        let volume = VolumeDetail {
-            name: "db".into(),
-            node: NodeRef {
-                id: "1a2b".into(),
-                name: "nas\u{1b}[2J".into(),
-            },
-            node_state: Some(NodeState::Alive),
-            size: Some(2 << 20),
-            tasks: vec![VolumeUser {
-                task: "0123.0".into(),
-                name: "web".into(),
-            }],
-            copies: vec![VolumeCopyView {
-                node: NodeRef {
-                    id: "3c4d".into(),
-                    name: "attic".into(),
-                },
-                node_state: None,
-                taken_at_ms: units::now_ms() - 120_000,
-                size: 2 << 20,
-            }],
-            problem: None,
-        };
-        let text = detail(&volume);
-        assert!(!text.contains('\u{1b}'), "{text}");
-        for part in [
-            "(there)",
-            "2MiB",
-            "0123.0 (web)",
-            "on attic, out of sight: 2MiB, ",
-        ] {
-            assert!(text.contains(part), "{part}: {text}");
-        }
-    }
-
-    #[test]
-    fn a_volume_is_shown_with_its_node() {
-        let volume = |name: &str, node_state| VolumeView {
-            name: name.into(),
-            node: NodeRef {
-                id: "1a2b".into(),
-                name: "nas".into(),
-            },
-            node_state,
-        };
-        let volumes = [
-            volume("db", Some(NodeState::Alive)),
-            volume("media", Some(NodeState::Dead)),
-            volume("old", None),
-        ];
-        let style = Style {
-            colours: false,
-            width: usize::MAX,
-        };
-        let table = volumes_table(&volumes, style);
-        let lines: Vec<Vec<_>> = table
-            .lines()
-            .map(|line| line.split_whitespace().collect())
-            .collect();
-        assert_eq!(lines[1], ["db", "nas", "there"]);
-        assert_eq!(lines[2], ["media", "nas", "out", "of", "sight"]);
-        assert_eq!(lines[3][..3], ["old", "nas", "out"]);
     }
 }

@@ -12,7 +12,8 @@ use starling_api::{
     ExecOutput, ExecRequest, ExportVolume, FaultRequest, FaultView, FaultsView, Health,
     ImageStatus, ImportVolume, InterferenceView, JobDetail, JobSummary, LogChunk, NodeRef,
     NodeView, PartitionView, ResidentsView, ResultsView, ServiceView, Stopped, Submitted, TaskLog,
-    TokenView, TraefikView, Triggered, VolumeDetail, VolumeProgress, VolumeView, WhyView, codes,
+    TokenView, TraefikView, Triggered, VolumeDetail, VolumeList, VolumeProgress, VolumeView,
+    WhyView, codes,
 };
 use starling_content::Store;
 use starling_engine::{Engine, Target};
@@ -30,7 +31,9 @@ use super::partitions::{Account, partitions};
 use super::peer::{self, PeerRequest, items};
 use crate::content::Contents;
 use crate::convert::{classes, runs, views, volumes};
-use crate::http::{Backend, Change, ItemStream, JobRef, LogsOf, StopTarget, TaskRef, choose_node};
+use crate::http::{
+    Backend, Change, ItemStream, JobRef, LogsOf, StopTarget, TaskRef, VolumeChange, choose_node,
+};
 use crate::ingress;
 
 /// The cluster, seen from this node.
@@ -423,7 +426,7 @@ impl Backend for Cluster {
     }
 
     async fn remove_volume(&self, volume: String) -> Result<(), ApiError> {
-        self.delete_volume(&volume).await
+        self.delete_volume(&volume, false).await
     }
 
     async fn volumes(&self) -> Result<Answer<VolumeView>, ApiError> {
@@ -435,7 +438,19 @@ impl Backend for Cluster {
     }
 
     async fn forget_volume(&self, volume: String) -> Result<(), ApiError> {
-        self.local.forget_volume(volume).await
+        self.local.forget_volume(volume, false).await
+    }
+
+    async fn volume_status(&self) -> Result<VolumeList, ApiError> {
+        self.list_volumes().await
+    }
+
+    async fn change_volume(
+        &self,
+        volume: String,
+        change: VolumeChange,
+    ) -> Result<Option<VolumeView>, ApiError> {
+        self.apply_volume_change(volume, change).await
     }
 
     async fn interference(&self) -> Result<Answer<InterferenceView>, ApiError> {

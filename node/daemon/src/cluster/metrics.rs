@@ -3,6 +3,7 @@
 
 mod ingress;
 mod services;
+mod volumes;
 mod work;
 
 use std::fmt::{Display, Write as _};
@@ -33,6 +34,7 @@ pub(super) fn text(
     work::jobs(&mut page, engine);
     work::placements(&mut page, latency);
     cluster(&mut page, engine);
+    volumes::volumes(&mut page, engine);
     gossip(&mut page, engine);
     observations(&mut page, engine);
     network(&mut page, net);

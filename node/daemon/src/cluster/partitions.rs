@@ -72,7 +72,9 @@ fn cut_account(engine: &Engine, cut: &PartitionRecord, dates: Dates) -> CutAccou
 
 fn duplicate(engine: &Engine, two: &Duplicate) -> DuplicateView {
     let both = two.until.since(two.since);
+    let job = engine.job(two.task.job);
     DuplicateView {
+        volume: job.and_then(|job| job.spec.binding_volumes().next().map(str::to_owned)),
         task: two.task.to_string(),
         kept: node_ref(engine, &two.kept),
         stopped: node_ref(engine, &two.stopped),

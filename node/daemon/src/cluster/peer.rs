@@ -131,6 +131,8 @@ pub(crate) const MAX_ANSWER: usize = 64 << 20;
 pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
 /// How long it may take to put a long answer together: that of a job with 100,000 tasks.
 const LONG_ANSWER_DEADLINE: Duration = Duration::from_secs(20);
+/// How long it may take to unpack or rename a volume.
+const RECOVERY_DEADLINE: Duration = Duration::from_secs(6 * 3600);
 /// How long it may take to delete a volume.
 const REMOVAL_DEADLINE: Duration = Duration::from_secs(600);
 
@@ -143,7 +145,12 @@ impl PeerRequest {
             | Self::Change { .. }
             | Self::Trigger(_)
             | Self::Volume(VolumeRequest::Use(_)) => LONG_ANSWER_DEADLINE,
-            Self::Volume(VolumeRequest::Remove(_)) => REMOVAL_DEADLINE,
+            Self::Volume(VolumeRequest::Remove(_) | VolumeRequest::RemoveLeftovers(_)) => {
+                REMOVAL_DEADLINE
+            }
+            Self::Volume(VolumeRequest::Promote { .. } | VolumeRequest::Adopt { .. }) => {
+                RECOVERY_DEADLINE
+            }
             _ => ANSWER_DEADLINE,
         }
     }
@@ -375,6 +382,16 @@ mod tests {
                 kind: Some(starling_api::VolumeKind::Container),
                 force: true,
             })),
+            PeerRequest::Volume(VolumeRequest::Status),
+            PeerRequest::Volume(VolumeRequest::RemoveLeftovers("db".into())),
+            PeerRequest::Volume(VolumeRequest::Promote {
+                volume: "db".into(),
+                older: true,
+            }),
+            PeerRequest::Volume(VolumeRequest::Adopt {
+                volume: "db".into(),
+                force: true,
+            }),
         ]
     }
 

@@ -108,6 +108,18 @@ async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
         PeerRequest::Volume(VolumeRequest::Use(volume)) => {
             whole(reply, &local.volume_use(volume).await).await;
         }
+        PeerRequest::Volume(VolumeRequest::Status) => {
+            whole(reply, &local.volumes_here().await).await
+        }
+        PeerRequest::Volume(VolumeRequest::RemoveLeftovers(volume)) => {
+            whole(reply, &local.remove_leftovers(&volume).await).await;
+        }
+        PeerRequest::Volume(VolumeRequest::Promote { volume, older }) => {
+            whole(reply, &local.promote_volume(volume, older).await).await;
+        }
+        PeerRequest::Volume(VolumeRequest::Adopt { volume, force }) => {
+            whole(reply, &local.adopt_volume(volume, force).await).await;
+        }
         PeerRequest::Volume(VolumeRequest::Remove(volume)) => {
             whole(reply, &local.remove_volume(volume).await).await;
         }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use starling_api::{ApiError, NodeState, VolumeProgress, VolumeView, codes};
+use starling_api::{ApiError, VolumeProgress, VolumeView, codes};
 use starling_engine::Command;
 use starling_wire::NodeId;
 use tokio::sync::mpsc;
@@ -15,7 +15,7 @@ use super::backend::Cluster;
 use super::job_logs::parse;
 use super::node_service::NodeService;
 use super::peer::{self, PeerRequest, items};
-use super::volumes::VolumeRequest;
+use super::volumes::{VolumeRequest, is_reachable};
 use crate::http::ItemStream;
 use crate::node::volume_data::Progress;
 
@@ -189,9 +189,11 @@ impl Cluster {
         if node.id == self.me.id {
             return self.local.copy_volume(name, to, moves).await;
         }
-        if !matches!(node_state, Some(NodeState::Alive | NodeState::Suspect)) {
-            let text = format!("{}, which has volume {name}, is not there", node.label());
-            return Err(ApiError::new(codes::UNAVAILABLE, text));
+        if !is_reachable(node_state) {
+            let text = format!("{}, which has volume {name}, is unreachable", node.label());
+            return Err(ApiError::new(codes::UNAVAILABLE, text).with_remedy(format!(
+                "to continue from an existing copy: `starling volume promote {name}`"
+            )));
         }
         let request = PeerRequest::Volume(VolumeRequest::Copy {
             volume: name,

@@ -29,6 +29,14 @@ pub(crate) enum VolumeRequest {
         to: NodeId,
         moves: bool,
     },
+    /// What the node knows of all volumes: `NodeVolumes`. Since version 7, as are those below.
+    Status,
+    /// Deletes the node's leftovers of a volume: nothing.
+    RemoveLeftovers(String),
+    /// Unpacks a copy there: a `VolumeView`.
+    Promote { volume: String, older: bool },
+    /// Declares the data there to be the volume: a `VolumeView`.
+    Adopt { volume: String, force: bool },
 }
 
 /// What the node that has a volume's data knows of it.
@@ -49,9 +57,34 @@ impl NodeService {
     }
 
     /// Gives up the data of a volume.
-    pub(super) async fn forget_volume(&self, volume: String) -> Result<(), ApiError> {
+    pub(super) async fn forget_volume(&self, volume: String, force: bool) -> Result<(), ApiError> {
         self.volume(&volume).await?;
+        self.protect_copies(&volume, force, "forgetting it").await?;
         self.command(Command::ForgetVolume(volume)).await.map(drop)
+    }
+
+    /// Refuses an action that would discard the copies of a volume, unless it is forced.
+    pub(super) async fn protect_copies(
+        &self,
+        volume: &str,
+        force: bool,
+        action: &str,
+    ) -> Result<(), ApiError> {
+        let name = volume.to_owned();
+        let copies = self
+            .read(move |engine| volumes::copies(engine, &name))
+            .await?;
+        if force || copies.is_empty() {
+            return Ok(());
+        }
+        let nodes: Vec<&str> = copies.iter().map(|copy| copy.node.label()).collect();
+        let text = format!(
+            "volume {volume} has a copy on {}, and {action} would discard that",
+            nodes.join(", ")
+        );
+        Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(format!(
+            "continue from the copy with `starling volume promote {volume}`, or discard it with --force"
+        )))
     }
 
     pub(super) async fn volume_use(&self, volume: String) -> Result<VolumeUse, ApiError> {
@@ -114,22 +147,34 @@ impl Cluster {
         })
     }
 
-    pub(super) async fn delete_volume(&self, name: &str) -> Result<(), ApiError> {
-        let VolumeView {
-            name,
-            node,
-            node_state,
-        } = self.local.volume(name).await?;
+    /// Deletes a volume and its leftovers. Of a volume that is deleted already, leftovers may remain.
+    pub(super) async fn delete_volume(&self, name: &str, force: bool) -> Result<(), ApiError> {
+        let home = match self.local.volume(name).await {
+            Ok(home) => home,
+            Err(unknown) => {
+                let had_leftovers = self.delete_leftovers(name).await?;
+                return had_leftovers.then_some(()).ok_or(unknown);
+            }
+        };
+        self.local
+            .protect_copies(name, force, "deleting it")
+            .await?;
+        let node = &home.node;
         if node.id == self.me.id {
-            return self.local.remove_volume(name).await;
-        }
-        if !matches!(node_state, Some(NodeState::Alive | NodeState::Suspect)) {
-            let text = format!("{}, which has volume {name}, is not there", node.label());
+            self.local.remove_volume(home.name).await?;
+        } else if is_reachable(home.node_state) {
+            let request = PeerRequest::Volume(VolumeRequest::Remove(home.name));
+            peer::ask::<()>(&self.net, parse(node)?, &request).await?;
+        } else {
+            let text = format!("{}, which has volume {name}, is unreachable", node.label());
             return Err(ApiError::new(codes::UNAVAILABLE, text).with_remedy(format!(
                 "if it is gone for good: `starling volume forget {name}`"
             )));
         }
-        let request = PeerRequest::Volume(VolumeRequest::Remove(name));
-        peer::ask(&self.net, parse(&node)?, &request).await
+        self.delete_leftovers(name).await.map(drop)
     }
+}
+
+pub(super) const fn is_reachable(state: Option<NodeState>) -> bool {
+    matches!(state, Some(NodeState::Alive | NodeState::Suspect))
 }

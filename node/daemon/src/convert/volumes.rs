@@ -26,25 +26,28 @@ pub(crate) fn all(engine: &Engine) -> Vec<VolumeView> {
     engine.volumes().filter_map(view).collect()
 }
 
-/// The copies of a volume, the newest first.
+/// The copies of a volume's current data, the newest first.
 pub(crate) fn copies(engine: &Engine, volume: &str) -> Vec<VolumeCopyView> {
+    let home = engine.volumes().find(|home| home.volume == volume);
     let copies = engine.volume_copies().filter(|copy| copy.volume == volume);
-    let view = |copy: &VolumeCopy| {
-        let member = engine.gossip().member(&copy.node);
-        let known = member.and_then(|member| member.fixed);
-        VolumeCopyView {
-            node: NodeRef {
-                id: copy.node.to_string(),
-                name: known.map_or(&copy.host, |fixed| &fixed.name).clone(),
-            },
-            node_state: member.map(|member| state_of(member.state)),
-            taken_at_ms: copy.taken.as_millis(),
-            size: copy.size(),
-        }
-    };
-    let mut copies: Vec<_> = copies.map(view).collect();
+    let copies = copies.filter(|copy| home.is_some_and(|home| copy.is_of(home)));
+    let mut copies: Vec<_> = copies.map(|one| copy(engine, one)).collect();
     copies.sort_by_key(|copy| std::cmp::Reverse(copy.taken_at_ms));
     copies
+}
+
+pub(crate) fn copy(engine: &Engine, copy: &VolumeCopy) -> VolumeCopyView {
+    let member = engine.gossip().member(&copy.node);
+    let known = member.and_then(|member| member.fixed);
+    VolumeCopyView {
+        node: NodeRef {
+            id: copy.node.to_string(),
+            name: known.map_or(&copy.host, |fixed| &fixed.name).clone(),
+        },
+        node_state: member.map(|member| state_of(member.state)),
+        taken_at_ms: copy.taken.as_millis(),
+        size: copy.size(),
+    }
 }
 
 /// The tasks here that use a volume.

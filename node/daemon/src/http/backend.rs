@@ -11,17 +11,33 @@ use std::time::Duration;
 use futures::{Stream, StreamExt as _};
 use serde::{Deserialize, Serialize};
 use starling_api::{
-    Answer, ApiError, ArchiveProgress, Changed, ClassView, CopyVolume, Drain, Event, ExecInput,
-    ExecOutput, ExecRequest, ExportVolume, FaultRequest, FaultView, FaultsView, Health,
+    AdoptVolume, Answer, ApiError, ArchiveProgress, Changed, ClassView, CopyVolume, Drain, Event,
+    ExecInput, ExecOutput, ExecRequest, ExportVolume, FaultRequest, FaultView, FaultsView, Health,
     ImageStatus, ImportVolume, InterferenceView, JobDetail, JobState, JobSummary, LogChunk,
-    NodeRef, NodeState, NodeView, PartitionView, ResidentsView, ResultsView, ServiceView, Stopped,
-    Submitted, TaskLog, TaskRead, TokenView, TraefikView, Triggered, VolumeDetail, VolumeProgress,
-    VolumeView, WhyView, clipped, codes,
+    NodeRef, NodeState, NodeView, PartitionView, PromoteVolume, ResidentsView, ResultsView,
+    ServiceView, Stopped, Submitted, TaskLog, TaskRead, TokenView, TraefikView, Triggered,
+    VolumeDetail, VolumeList, VolumeProgress, VolumeView, WhyView, clipped, codes,
 };
 use starling_content::Store;
 use starling_wire::{JobId, JobSpec, TaskId};
 
 use crate::convert::request::MAX_NAME;
+
+/// What [`Backend::change_volume`] does. The answer is the volume's home afterwards, if it has one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum VolumeChange {
+    /// Make a copy its data.
+    Promote(PromoteVolume),
+    /// Declare a node's data to be the volume.
+    Adopt(AdoptVolume),
+    /// Delete it even if it has copies.
+    ForceRemove,
+    /// Forget it even if it has copies.
+    ForceForget,
+    /// Delete only its leftovers.
+    RemoveLeftovers,
+}
 
 /// A stream of items. An error is told to the client and ends it.
 pub type ItemStream<T> = Pin<Box<dyn Stream<Item = Result<T, ApiError>> + Send>>;
@@ -175,7 +191,22 @@ pub trait Backend: Send + Sync + 'static {
         std::future::ready(Err(ApiError::not_found("volume", &volume)))
     }
 
-    /// Gives up the data of a volume.
+    /// All volumes with their copies, errors and leftovers.
+    fn volume_status(&self) -> impl Future<Output = Result<VolumeList, ApiError>> + Send {
+        std::future::ready(Ok(VolumeList::default()))
+    }
+
+    /// Recovers a volume, or discards data of it.
+    fn change_volume(
+        &self,
+        volume: String,
+        change: VolumeChange,
+    ) -> impl Future<Output = Result<Option<VolumeView>, ApiError>> + Send {
+        let _ = change;
+        std::future::ready(Err(ApiError::not_found("volume", &volume)))
+    }
+
+    /// Gives up the data of a volume that has no copies.
     fn forget_volume(&self, volume: String) -> impl Future<Output = Result<(), ApiError>> + Send;
 
     /// The services that can be reached by name.

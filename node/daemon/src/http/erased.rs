@@ -8,12 +8,15 @@ use starling_api::{
     ExecOutput, ExecRequest, ExportVolume, FaultRequest, FaultView, FaultsView, Health,
     ImageStatus, ImportVolume, InterferenceView, JobDetail, JobSummary, LogChunk, NodeRef,
     NodeView, PartitionView, ResidentsView, ResultsView, ServiceView, Stopped, Submitted, TaskLog,
-    TokenView, TraefikView, Triggered, VolumeDetail, VolumeProgress, VolumeView, WhyView,
+    TokenView, TraefikView, Triggered, VolumeDetail, VolumeList, VolumeProgress, VolumeView,
+    WhyView,
 };
 use starling_content::Store;
 use starling_wire::JobSpec;
 
-use super::backend::{Backend, Change, ItemStream, JobRef, LogsOf, StopTarget, TaskRef};
+use super::backend::{
+    Backend, Change, ItemStream, JobRef, LogsOf, StopTarget, TaskRef, VolumeChange,
+};
 
 type Reply<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
 
@@ -60,6 +63,8 @@ pub(super) trait ErasedBackend: Send + Sync {
     fn remove_volume(&self, volume: String) -> Reply<'_, ()>;
     fn services(&self) -> Reply<'_, Answer<ServiceView>>;
     fn forget_volume(&self, volume: String) -> Reply<'_, ()>;
+    fn volume_status(&self) -> Reply<'_, VolumeList>;
+    fn change_volume(&self, volume: String, change: VolumeChange) -> Reply<'_, Option<VolumeView>>;
     fn interference(&self) -> Reply<'_, Answer<InterferenceView>>;
     fn partitions(&self) -> Reply<'_, Answer<PartitionView>>;
     fn drain(&self, node: String, on: bool, deadline: Option<Duration>) -> Reply<'_, Drain>;
@@ -189,6 +194,14 @@ impl<B: Backend> ErasedBackend for B {
 
     fn services(&self) -> Reply<'_, Answer<ServiceView>> {
         Box::pin(Backend::services(self))
+    }
+
+    fn volume_status(&self) -> Reply<'_, VolumeList> {
+        Box::pin(Backend::volume_status(self))
+    }
+
+    fn change_volume(&self, volume: String, change: VolumeChange) -> Reply<'_, Option<VolumeView>> {
+        Box::pin(Backend::change_volume(self, volume, change))
     }
 
     fn forget_volume(&self, volume: String) -> Reply<'_, ()> {

@@ -33,7 +33,8 @@ mod tests;
 
 pub use crate::convert::request as submit;
 pub use backend::{
-    Backend, Change, ItemStream, JobRef, LogsOf, StopTarget, TaskRef, choose_node, resolve_node,
+    Backend, Change, ItemStream, JobRef, LogsOf, StopTarget, TaskRef, VolumeChange, choose_node,
+    resolve_node,
 };
 pub use listen::{HttpConfig, HttpError, Listeners};
 pub use router::openapi;

@@ -181,6 +181,7 @@ pub(crate) fn partition() -> PartitionView {
                     kept: named("attic"),
                     stopped: named("cellar"),
                     reconcile: ReconcilePolicy::LongestRunning,
+                    volume: None,
                     both_ms: 31_000,
                 }],
                 ..side(&["attic"], &["cellar", "shed"])

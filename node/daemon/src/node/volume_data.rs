@@ -19,6 +19,8 @@ use super::volume_folders::{VolumeFolders, inspect};
 
 /// So many files are looked at to say how large a volume is: of more that is not known.
 const COUNTED: usize = 20_000;
+/// Maximum time for the engine to list its volumes. Another node waits two seconds for the answer.
+const LIST_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Maximum time for the check of a volume.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -142,9 +144,24 @@ impl VolumeData {
         let folders = self.folders.clone();
         let mut names = blocking(move || folders.names()).await?;
         // An engine that does not answer must not hide the folders.
-        let in_engine = self.executors.containers().volume_names().await;
-        names.extend(in_engine.unwrap_or_default());
+        let in_engine = timeout(LIST_TIMEOUT, self.executors.containers().volume_names()).await;
+        names.extend(in_engine.into_iter().flatten().flatten());
         Ok(names)
+    }
+
+    /// Whether the folder or the engine's volume exists and may have files.
+    pub(crate) async fn has_data(&self, name: &str) -> Result<bool, String> {
+        let mut found = vec![self.find(name, false).await?];
+        if self
+            .executors
+            .containers()
+            .volume_folder(name)
+            .await?
+            .is_some()
+        {
+            found.push(self.find(name, true).await?);
+        }
+        Ok(found.iter().flatten().any(|found| !found.is_empty))
     }
 
     /// Frees a volume's name. Returns the name under which its data is kept, unless it had none.
@@ -153,17 +170,7 @@ impl VolumeData {
         name: &str,
         aside: &str,
     ) -> Result<Option<String>, String> {
-        let mut has_data = self.find(name, false).await?.is_some_and(|it| !it.is_empty);
-        if self
-            .executors
-            .containers()
-            .volume_folder(name)
-            .await?
-            .is_some()
-        {
-            has_data |= self.find(name, true).await?.is_some_and(|it| !it.is_empty);
-        }
-        if !has_data {
+        if !self.has_data(name).await? {
             return self.discard(name).await.map(|()| None);
         }
         let aside = self.free_name(aside).await?;

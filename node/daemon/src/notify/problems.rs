@@ -58,9 +58,17 @@ pub(super) struct Problems {
 impl Problems {
     /// Takes an event in; of a job that is over it is said how many tasks failed.
     pub(super) fn hear(&mut self, event: &Event, failed: u32) {
-        if event.kind == EventKind::CertificateEnds {
+        let subject = match event.kind {
+            EventKind::CertificateEnds => Some("certificate"),
+            EventKind::VolumeCopyOverdue
+            | EventKind::VolumeDataLost
+            | EventKind::VolumeRestored
+            | EventKind::VolumeMoved => Some("volume"),
+            _ => None,
+        };
+        if let Some(subject) = subject {
             self.news.push(Notice {
-                about: format!("certificate {}", event.message),
+                about: format!("{subject} {}", event.message),
                 text: event.message.clone(),
                 is_over: false,
             });
@@ -280,13 +288,20 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_runs_out_is_told_of_without_a_job() {
+    fn certificates_and_volumes_are_reported_without_a_job() {
         let mut problems = Problems::default();
-        let mut event = samples::event(1, EventKind::CertificateEnds);
-        event.job = None;
-        problems.hear(&event, 0);
-        let told = problems.look(&[], Instant::now());
-        assert_eq!(texts(&told), [&*event.message]);
+        for kind in [
+            EventKind::CertificateEnds,
+            EventKind::VolumeCopyOverdue,
+            EventKind::VolumeDataLost,
+            EventKind::VolumeMoved,
+        ] {
+            let mut event = samples::event(1, kind);
+            event.job = None;
+            problems.hear(&event, 0);
+            let told = problems.look(&[], Instant::now());
+            assert_eq!(texts(&told), [&*event.message]);
+        }
     }
 
     #[test]

@@ -3,15 +3,105 @@
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
+use futures::{StreamExt, stream};
+use serde::Deserialize;
 use starling_api::{
-    Answer, ApiError, CopyVolume, ForgetVolume, RemovedVolume, VolumeDetail, VolumeProgress,
-    VolumeView,
+    AdoptVolume, Answer, ApiError, CopyVolume, ForgetVolume, PromoteVolume, RemovedVolume,
+    VolumeDetail, VolumeList, VolumeProgress, VolumeView,
 };
+use utoipa::IntoParams;
 
-use crate::http::extract::{Body, Segment};
+use crate::http::backend::VolumeChange;
+use crate::http::extract::{Body, Params, Segment};
 use crate::http::reply::Reply;
 use crate::http::router::App;
 use crate::http::sse::sse;
+
+#[derive(Default, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub(in crate::http) struct RemoveParams {
+    /// Delete the volume even if it has copies.
+    force: bool,
+    /// Delete only its leftovers.
+    leftovers: bool,
+}
+
+#[derive(Default, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub(in crate::http) struct ForgetParams {
+    /// Forget the volume even if it has copies.
+    force: bool,
+}
+
+/// The volumes with their copies, errors and leftovers
+///
+/// Every node is asked.
+#[utoipa::path(
+    get,
+    path = "/v1/volumes/status",
+    tag = "volumes",
+    operation_id = "volume_status",
+    responses((status = 200, body = VolumeList, description = "The volumes"))
+)]
+pub(in crate::http) async fn status(State(app): State<App>) -> Reply<Json<VolumeList>> {
+    Ok(Json(app.backend.volume_status().await?))
+}
+
+/// Make a copy of a volume its data
+///
+/// The volumes of its group are promoted with it. One server-sent event follows when the copy is unpacked: a VolumeView, or
+/// an event named `error` with an ApiError.
+#[utoipa::path(
+    post,
+    path = "/v1/volumes/{name}/promote",
+    tag = "volumes",
+    operation_id = "promote_volume",
+    params(("name" = String, Path, description = "The volume's name")),
+    request_body = PromoteVolume,
+    responses((status = 200, body = VolumeView, content_type = "text/event-stream", description = "The new home"))
+)]
+pub(in crate::http) async fn promote(
+    State(app): State<App>,
+    Segment(name): Segment,
+    Body(request): Body<PromoteVolume>,
+) -> impl IntoResponse {
+    recover(app, name, VolumeChange::Promote(request))
+}
+
+/// Declare the data that a node has to be the volume
+///
+/// One server-sent event follows: a VolumeView, or an event named `error` with an ApiError.
+#[utoipa::path(
+    post,
+    path = "/v1/volumes/{name}/adopt",
+    tag = "volumes",
+    operation_id = "adopt_volume",
+    params(("name" = String, Path, description = "The volume's name")),
+    request_body = AdoptVolume,
+    responses((status = 200, body = VolumeView, content_type = "text/event-stream", description = "The new home"))
+)]
+pub(in crate::http) async fn adopt(
+    State(app): State<App>,
+    Segment(name): Segment,
+    Body(request): Body<AdoptVolume>,
+) -> impl IntoResponse {
+    recover(app, name, VolumeChange::Adopt(request))
+}
+
+/// The answer is a stream because a large volume takes longer than clients wait for a plain answer. The change completes
+/// even if the client goes away.
+fn recover(app: App, name: String, change: VolumeChange) -> impl IntoResponse {
+    let backend = app.backend;
+    let changed = tokio::spawn(async move {
+        let home = backend.change_volume(name.clone(), change).await?;
+        home.ok_or_else(|| ApiError::not_found("volume", &name))
+    });
+    let changed = stream::once(changed)
+        .map(|joined| joined.unwrap_or_else(|error| Err(ApiError::internal(error.to_string()))));
+    sse(changed.boxed(), app.stop)
+}
 
 /// The named volumes, and which node has the data of each
 ///
@@ -78,16 +168,17 @@ pub(in crate::http) async fn copy(
 
 /// Delete a volume with its data
 ///
-/// The next task that uses it begins with an empty one.
+/// Its leftovers on reachable nodes are deleted too. The next task that uses it begins with an empty one.
 #[utoipa::path(
     post,
     path = "/v1/volumes/{name}/remove",
     tag = "volumes",
     operation_id = "remove_volume",
-    params(("name" = String, Path, description = "The volume's name")),
+    params(("name" = String, Path, description = "The volume's name"), RemoveParams),
     responses(
         (status = 200, body = RemovedVolume, description = "It is deleted"),
         (status = 404, body = ApiError, description = "No node has such a volume"),
+        (status = 422, body = ApiError, description = "It has copies"),
         (status = 429, body = ApiError, description = "A task uses it"),
         (status = 503, body = ApiError, description = "Its node does not answer"),
     )
@@ -95,30 +186,49 @@ pub(in crate::http) async fn copy(
 pub(in crate::http) async fn remove(
     State(app): State<App>,
     Segment(volume): Segment,
+    Params(params): Params<RemoveParams>,
 ) -> Reply<Json<RemovedVolume>> {
-    app.backend.remove_volume(volume.clone()).await?;
+    let change = match (params.leftovers, params.force) {
+        (true, _) => Some(VolumeChange::RemoveLeftovers),
+        (false, true) => Some(VolumeChange::ForceRemove),
+        (false, false) => None,
+    };
+    match change {
+        Some(change) => drop(app.backend.change_volume(volume.clone(), change).await?),
+        None => app.backend.remove_volume(volume.clone()).await?,
+    }
     Ok(Json(RemovedVolume { volume }))
 }
 
 /// Give up the data of a volume
 ///
 /// For a node that is gone for good. The next task that uses the volume may start on any node, with an empty one. What
-/// the node has is not removed.
+/// the node has becomes a leftover.
 #[utoipa::path(
     post,
     path = "/v1/volumes/forget",
     tag = "volumes",
     operation_id = "forget_volume",
+    params(ForgetParams),
     request_body = ForgetVolume,
     responses(
         (status = 200, body = ForgetVolume, description = "It is forgotten"),
+        (status = 422, body = ApiError, description = "It has copies"),
         (status = 404, body = ApiError, description = "No node has such a volume"),
     )
 )]
 pub(in crate::http) async fn forget(
     State(app): State<App>,
+    Params(params): Params<ForgetParams>,
     Body(request): Body<ForgetVolume>,
 ) -> Reply<Json<ForgetVolume>> {
-    app.backend.forget_volume(request.volume.clone()).await?;
+    let volume = request.volume.clone();
+    if params.force {
+        app.backend
+            .change_volume(volume, VolumeChange::ForceForget)
+            .await?;
+    } else {
+        app.backend.forget_volume(volume).await?;
+    }
     Ok(Json(request))
 }
