@@ -200,11 +200,6 @@ impl Container {
         self.runtime.check()
     }
 
-    /// Whether the job or its image declares a volume without a name.
-    pub fn has_anonymous_volumes(&self) -> bool {
-        self.resolved.anonymous_volumes || !self.runtime.options.own_volumes.is_empty()
-    }
-
     /// The paths that get a volume without a name: those that the image declares or the job lists, unless something
     /// else is mounted there.
     pub fn anonymous_volumes(&self, declared: &[String]) -> BTreeSet<String> {

@@ -1,7 +1,7 @@
 //! What a job asks for, in the terms of placement.
 
 use starling_placement::{ClassId, Need};
-use starling_wire::JobSpec;
+use starling_wire::{JobSpec, Restart};
 
 /// What a job's tasks need, for placement.
 pub(crate) fn need_of(spec: &JobSpec) -> Need<'_> {
@@ -16,7 +16,9 @@ pub(crate) fn need_of(spec: &JobSpec) -> Need<'_> {
 /// Whether only a host can tell if a task fits: which ports are taken, and which volumes are there, is not known of
 /// others.
 pub(crate) fn asks_hosts(spec: &JobSpec) -> bool {
-    !spec.reserved_ports().is_empty() || spec.binding_volumes().next().is_some()
+    !spec.reserved_ports().is_empty()
+        || spec.binding_volumes().next().is_some()
+        || (spec.restart == Restart::Always && spec.has_anonymous_volumes())
 }
 
 /// How many times as long as alone a task may take; 0 is open.

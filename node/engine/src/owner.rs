@@ -1,6 +1,7 @@
 //! The owner's side: this node's jobs, and what it takes to bring each of their tasks to an end.
 
 mod announce;
+mod anonymous_volumes;
 mod candidates;
 mod check;
 mod claim;

@@ -283,6 +283,10 @@ impl Owner {
             port.is_none()
         });
         prefer(&mut view, need, |known| !job.shuns(&known.node, ctx.now));
+        let with_data = self.nodes_with_anonymous_volumes(job);
+        prefer(&mut view, need, |known| {
+            with_data.contains(&known.node) && feasible(need, &known.facts, &known.load).is_ok()
+        });
         // Hosts do not check the ports that a job may share with its predecessor, so this owner places one task at a time.
         let shares_ports = job.spec.required_ports() != job.spec.reserved_ports();
         if shares_ports {
@@ -292,7 +296,8 @@ impl Owner {
                     && tasks.all(|task| job.spec.replaces != Some(task.job))
             });
         }
-        let one_by_one = Self::spread_replicas(job, need, &mut view) || shares_ports;
+        let one_by_one =
+            Self::spread_replicas(job, need, &mut view) || shares_ports || !with_data.is_empty();
         // Failures of other jobs only break ties between the nodes that spread the replicas best.
         prefer(&mut view, need, |known| {
             !self.failing.avoids(&known.node, ctx.now)

@@ -465,8 +465,7 @@ fn bars(old: &JobSpec, new: &JobSpec) -> bool {
         return true;
     }
     // The new task takes these over from the old one.
-    let mut containers = old.container.iter().chain(&new.container);
-    if containers.any(|container| container.has_anonymous_volumes()) {
+    if old.has_anonymous_volumes() || new.has_anonymous_volumes() {
         return true;
     }
     // At which ports of the node these listen nobody says.

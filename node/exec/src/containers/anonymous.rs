@@ -9,10 +9,12 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use starling_wire::{Container, JobId, JobSpec, Restart, StaticHash, TaskId, Volume, codec};
+use tokio::time::timeout;
 
 use super::engine::Trouble;
 use super::{Containers, Shared, lock};
@@ -24,6 +26,8 @@ use crate::runner::Key;
 const DIR: &str = "anonymous-volumes";
 /// Maximum size of such a file, in bytes.
 const MAX_FILE: usize = 1 << 20;
+/// Maximum wait, in addition to the grace period, for a rolled-back task to end and return its slot.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Label of a container whose anonymous volumes are kept. The value is `PROJECT/NAME`, or empty outside a project.
 const SERVICE_LABEL: &str = "starling.keep-volumes";
 /// Label with the ID of the job that the container's job replaces.
@@ -57,6 +61,21 @@ struct User {
 }
 
 impl User {
+    /// None if the container's anonymous volumes are not kept.
+    fn of(task: TaskId, container: &Container) -> Option<Self> {
+        let labels = &container.runtime.labels;
+        Some(Self {
+            task,
+            service: labels.get(SERVICE_LABEL)?.clone(),
+            replaces: labels.get(REPLACES_LABEL).and_then(|job| job.parse().ok()),
+        })
+    }
+
+    /// Whether this task may use a slot that `last` has used, once that has ended.
+    fn may_follow(&self, last: &Self) -> bool {
+        last.task == self.task || last.is_other_version(self)
+    }
+
     /// Whether the two tasks belong to different versions of one job.
     fn is_other_version(&self, other: &Self) -> bool {
         let (job, other_job) = (self.task.job, other.task.job);
@@ -110,8 +129,7 @@ impl Slots {
         let running = running();
         let free = slots.iter().filter(|(_, slot)| {
             let last = &slot.user;
-            !running.contains(&last.task)
-                && (last.task == user.task || last.is_other_version(&user))
+            !running.contains(&last.task) && user.may_follow(last)
         });
         let best = free.max_by_key(|(_, slot)| {
             let last = slot.user.task;
@@ -163,6 +181,36 @@ fn running(shared: &Shared, except: Option<Key>) -> BTreeSet<TaskId> {
     running.map(|((task, _), _)| *task).collect()
 }
 
+/// Waits until a task of the next version has returned the slot, if this task has no other. When an update is rolled
+/// back, the old tasks start while the new ones are still stopping. `grace` is the time that those may take.
+pub(super) async fn await_slot(shared: &Shared, key: Key, container: &Container, grace: Duration) {
+    let Some(user) = User::of(key.0, container) else {
+        return;
+    };
+    let is_taken = || {
+        let slots = lock(&shared.slots.slots);
+        let mut users = slots.values().map(|slot| &slot.user);
+        if !users.any(|last| last.replaces == Some(key.0.job)) {
+            return false;
+        }
+        let running = running(shared, Some(key));
+        let mut users = slots.values().map(|slot| &slot.user);
+        !users.any(|last| user.may_follow(last) && !running.contains(&last.task))
+    };
+    let returned = async {
+        loop {
+            let ended = shared.progress.notified();
+            if !is_taken() {
+                return;
+            }
+            ended.await;
+        }
+    };
+    if timeout(grace + RETURN_TIMEOUT, returned).await.is_err() {
+        tracing::warn!(task = %key.0, "anonymous volumes are in use by the next version; creating new ones");
+    }
+}
+
 /// Mounts the volumes of the task's slot in place of the container's anonymous volumes, if those are to be kept.
 pub(super) fn mount(
     shared: &Shared,
@@ -170,16 +218,10 @@ pub(super) fn mount(
     container: &mut Container,
     declared: &[String],
 ) -> Result<(), Trouble> {
-    let labels = &container.runtime.labels;
-    let paths = container.anonymous_volumes(declared);
-    let Some(service) = labels.get(SERVICE_LABEL).filter(|_| !paths.is_empty()) else {
-        return Ok(());
-    };
     let (task, epoch) = key;
-    let user = User {
-        task,
-        service: service.clone(),
-        replaces: labels.get(REPLACES_LABEL).and_then(|job| job.parse().ok()),
+    let paths = container.anonymous_volumes(declared);
+    let Some(user) = User::of(task, container).filter(|_| !paths.is_empty()) else {
+        return Ok(());
     };
     // Several nodes may share one engine.
     let fresh = hash(&format!("{} {task} {epoch}", shared.node));

@@ -168,10 +168,14 @@ impl Worker {
         let problem = loop {
             // A stop may cut the preparation short. What is made after that is not left half-way:
             // once it may run, it has its grace.
+            let prepared = async {
+                anonymous::await_slot(&shared, self.key, container, self.grace).await;
+                prepare(&shared, self.key.0, container, until).await
+            };
             let ready = tokio::select! {
                 biased;
                 outcome = wanted(&mut stop) => Err(outcome),
-                ready = prepare(&shared, self.key.0, container, until) => Ok(ready),
+                ready = prepared => Ok(ready),
             };
             let made = match ready {
                 Err(outcome) => break outcome,

@@ -1,5 +1,6 @@
 //! Jobs that take the place of earlier ones, and services that get more or fewer tasks.
 
+mod anonymous_volumes;
 mod partitions;
 mod timers;
 

@@ -85,6 +85,13 @@ async fn a_declared_volume_stays_with_its_replica_until_the_job_is_gone() {
     let file = service(&world, script, "count = 2\nenv = { CHANGED = '1' }");
     world.cli(0, &["apply", "-f", &file]).await.ok();
     prints(&world, &["3", "3"]).await;
+    // The broken version starts once, and still runs when the rollback begins.
+    let never_ready = "count = 2\nready = { command = ['false'] }";
+    let file = service(&world, script, never_ready);
+    world.cli(0, &["apply", "--detach", "-f", &file]).await.ok();
+    prints(&world, &["4"]).await;
+    world.cli(0, &["rollback", "web"]).await.ok();
+    prints(&world, &["3", "5"]).await;
     let volumes = || {
         engine
             .docker(&["volume", "ls", "-q", "-f", "name=starling-"])
