@@ -30,6 +30,9 @@ impl VolumeKind {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ExportVolume {
+    /// The node whose data is exported, by name or ID prefix. The default is the volume's home, or else this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
     /// Required only if both kinds have data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<VolumeKind>,

@@ -156,7 +156,8 @@ impl Executors {
     }
 
     /// Freezes all processes of these tasks, for at most `limit`. They resume when the result is dropped or this process
-    /// exits. Stopping one of them ends the freeze, and commands to run inside them wait for its end.
+    /// exits. Stopping one of them ends the freeze, and commands to run inside them wait for its end. If one is
+    /// stopping already, its end is awaited first.
     pub async fn freeze(
         &self,
         tasks: &[(TaskId, Epoch)],
@@ -281,14 +282,16 @@ impl Executor for Executors {
     }
 
     fn stop(&self, task: TaskId, epoch: Epoch, outcome: Outcome) {
-        let executors = self.clone();
+        let (executors, key) = (self.clone(), (task, epoch));
+        let runs = self.containers.may_run(key) || self.processes.task_pids().of(key).is_some();
         // A frozen task could not use its grace period.
-        self.freezer.with_thawed((task, epoch), move || {
-            executors.of((task, epoch)).stop(task, epoch, outcome);
+        self.freezer.stop(key, runs, move || {
+            executors.of(key).stop(task, epoch, outcome);
         });
     }
 
     fn acknowledge(&self, tasks: Vec<(TaskId, Epoch)>) {
+        self.freezer.forget(&tasks);
         self.logs.ended(tasks.clone());
         let is_container = |key: &Key| self.containers.knows(*key);
         let (containers, processes): (Vec<_>, Vec<_>) = tasks.into_iter().partition(is_container);

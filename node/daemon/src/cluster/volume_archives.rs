@@ -21,26 +21,36 @@ fn is_reachable(home: &VolumeView) -> bool {
     matches!(home.node_state, Some(NodeState::Alive | NodeState::Suspect))
 }
 
+fn reachable(home: &VolumeView) -> Result<NodeId, ApiError> {
+    if is_reachable(home) {
+        return parse(&home.node);
+    }
+    let (volume, node) = (&home.name, home.node.label());
+    let text = format!("{node}, the home of volume {volume}, is unreachable");
+    let remedy = format!("wait for it, or run `starling volume promote {volume}` first");
+    Err(ApiError::new(codes::UNAVAILABLE, text).with_remedy(remedy))
+}
+
 impl Cluster {
     pub(super) async fn export_archive(
         &self,
         volume: String,
         request: ExportVolume,
     ) -> Result<ItemStream<ArchiveProgress>, ApiError> {
-        let home = self.local.volume(&volume).await?;
-        if !is_reachable(&home) {
-            let text = format!(
-                "{}, the home of volume {volume}, is unreachable",
-                home.node.label()
-            );
-            let remedy = format!("wait for it, or run `starling volume promote {volume}` first");
-            return Err(ApiError::new(codes::UNAVAILABLE, text).with_remedy(remedy));
+        if !is_name(&volume) {
+            return Err(ApiError::not_found("volume", &volume));
         }
-        let (home, kind) = (parse(&home.node)?, request.kind);
+        let me = parse(&self.me)?;
+        let node = match (&request.node, self.local.volume(&volume).await) {
+            (Some(node), _) => self.member(node).await?.unwrap_or(me),
+            (None, Err(error)) if error.code == codes::NOT_FOUND => me,
+            (None, home) => reachable(&home?)?,
+        };
+        let kind = request.kind;
         let progress = self
-            .archive_on(home, ArchiveRequest::Export { volume, kind })
+            .archive_on(node, ArchiveRequest::Export { volume, kind })
             .await?;
-        Ok(self.contents.fetch_archive(home, progress))
+        Ok(self.contents.fetch_archive(node, progress))
     }
 
     pub(super) async fn import_archive(

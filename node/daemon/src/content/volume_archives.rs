@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use starling_api::{ApiError, ArchiveProgress, VolumeArchive, VolumeKind, codes};
-use starling_content::{CHUNK, ContentError, Hold, Holes, Kind, normalize};
+use starling_content::{CHUNK, ContentError, Hold, Holes, Kind, digest, normalize};
 use starling_engine::{Command, Engine};
 use starling_exec::VOLUME_ROOT;
 use starling_net::CallReply;
@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::capture::before_commands;
+use super::capture::{CaptureError, before_commands};
 use super::volumes::Chunks;
 use super::{Contents, Label};
 use crate::convert::volumes;
@@ -269,7 +269,16 @@ impl Contents {
             .read(move |engine| before_commands(engine, &name))
             .await?;
         let captured = self.capture(std::slice::from_ref(&volume), &before).await;
-        let captured = captured.map_err(|error| failed(error.to_string()))?;
+        let captured = captured.map_err(|error| match error {
+            CaptureError::NoData(_) => {
+                let text = format!(
+                    "there is no volume `{volume}` on {}",
+                    self.shared.me.label()
+                );
+                ApiError::new(codes::NOT_FOUND, text)
+            }
+            error => failed(error.to_string()),
+        })?;
         let mut parts = captured.into_iter().flat_map(|(_, parts)| parts);
         let part = parts.find(|(part, _)| kind.is_none_or(|kind| kind == kind_of(part.in_engine)));
         let (part, hold) = part.ok_or_else(|| failed("it has no data of that kind".to_owned()))?;
@@ -382,6 +391,14 @@ impl Contents {
         reporter: &Reporter,
     ) -> Result<VolumeArchive, ApiError> {
         let (local, volume) = (&self.shared.local, plan.archive.volume.clone());
+        let turn = self.turn(digest(format!("import of {volume}").as_bytes()));
+        let busy = |_| {
+            ApiError::new(
+                codes::BUSY,
+                format!("volume {volume} is being imported already"),
+            )
+        };
+        let _turn = turn.try_lock().map_err(busy)?;
         let reserve = |span| Command::ReserveVolume {
             volume: volume.clone(),
             span,

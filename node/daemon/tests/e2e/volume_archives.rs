@@ -173,5 +173,14 @@ async fn a_volume_is_exported_and_imported_from_any_node() {
     until_true("its task has restarted", SOON, || starts() == 2).await;
     assert!(!db.join("later").exists());
     assert!(folder(&world, home, "db.before-2").join("later").exists());
+    let node = format!("node-{home}");
+    let leftover = ["volume", "export", "db.before-2", &path, "--node", &node];
+    world.cli(other, &leftover).await.ok();
+    assert!(
+        program("tar", &["-tf", &path])
+            .await
+            .ok()
+            .contains("volume/later")
+    );
     world.end().await;
 }

@@ -89,6 +89,8 @@ struct Shared {
     runtime: Handle,
     turn: Mutex<()>,
     state: watch::Sender<State>,
+    /// Tasks that were told to stop, until their end is acknowledged.
+    stopping: watch::Sender<BTreeSet<Key>>,
 }
 
 impl Freezer {
@@ -106,6 +108,7 @@ impl Freezer {
             runtime: Handle::current(),
             turn: Mutex::default(),
             state: watch::Sender::default(),
+            stopping: watch::Sender::default(),
         }))
     }
 
@@ -115,6 +118,13 @@ impl Freezer {
         (processes, containers): (&Processes, &Containers),
         limit: Duration,
     ) -> Result<Frozen, FreezeError> {
+        let mut stopping = self.0.stopping.subscribe();
+        let have_ended =
+            stopping.wait_for(|stopping| !tasks.iter().any(|key| stopping.contains(key)));
+        // A freeze would use up their grace period.
+        if timeout(limit, have_ended).await.is_err() {
+            return Err(FreezeError::Interrupted);
+        }
         let (in_engine, own): (Vec<Key>, Vec<Key>) =
             tasks.iter().partition(|key| containers.knows(**key));
         let pausable = in_engine.into_iter().map(|key| containers.pausable(key));
@@ -157,15 +167,29 @@ impl Freezer {
             .send_modify(|state| state.is_interrupted = true);
     }
 
-    /// Calls `action` now, or thaws the task first if it is frozen.
-    pub(crate) fn with_thawed(&self, key: Key, action: impl FnOnce() + Send + 'static) {
+    /// The ends of these tasks have been acknowledged.
+    pub(crate) fn forget(&self, tasks: &[Key]) {
+        self.0.stopping.send_modify(|stopping| {
+            for key in tasks {
+                stopping.remove(key);
+            }
+        });
+    }
+
+    /// Stops a task by `action`, after thawing it if necessary. If it `runs`, further freezes wait for its end.
+    pub(crate) fn stop(&self, key: Key, runs: bool, action: impl FnOnce() + Send + 'static) {
+        if runs {
+            self.0
+                .stopping
+                .send_if_modified(|stopping| stopping.insert(key));
+        }
         if !self.0.state.borrow().tasks.contains(&key) {
             return action();
         }
         self.interrupt();
         let freezer = self.clone();
         self.0.runtime.spawn(async move {
-            // A retry of the copy must not freeze the task again first.
+            // The turn ends with the thaw.
             let _turn = freezer.0.turn.lock().await;
             action();
         });

@@ -136,6 +136,13 @@ pub(crate) async fn a_stop_ends_the_freeze() {
     while !matches!(events.recv().await.unwrap(), ExecEvent::Ended { task, .. } if task == key(0).0)
     {
     }
+    // A task that is stopping is not frozen, until its end has been acknowledged.
+    let limit = Duration::from_millis(200);
+    let again = executors.freeze(&[key(0)], limit).await;
+    assert!(matches!(again, Err(FreezeError::Interrupted)));
+    executors.acknowledge(vec![key(0)]);
+    let frozen = executors.freeze(&[key(0)], LONG).await.unwrap();
+    frozen.thaw().await.unwrap();
 }
 
 pub(crate) async fn tasks_resume_when_the_daemon_dies() {

@@ -46,6 +46,9 @@ pub(super) struct ExportArgs {
     /// The archive, or - for standard output
     #[arg(default_value = "-")]
     file: PathBuf,
+    /// The node whose data is exported, for a leftover or a job that names its node [default: the volume's home]
+    #[arg(long)]
+    node: Option<String>,
     /// Which volume to export if both processes and containers have one of this name
     #[arg(long)]
     kind: Option<Kind>,
@@ -132,6 +135,7 @@ async fn save(
     };
     let mut file = file.map_err(failed)?;
     let mut request = ExportVolume::default();
+    request.node.clone_from(&args.node);
     request.kind = args.kind.map(Into::into);
     // The daemon keeps the archive while this stream is open.
     let mut progress = client.export_volume(&args.name, &request).await?;
