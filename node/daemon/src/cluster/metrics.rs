@@ -123,7 +123,7 @@ fn cluster(page: &mut Page, engine: &Engine) {
     );
     let mut counts = [0_u64; 6];
     for job in engine.jobs() {
-        let c = &job.counts;
+        let c = crate::convert::presence::counts(engine, job);
         let of_job = [
             c.pending,
             c.starting,

@@ -54,7 +54,7 @@ pub(crate) fn counts(engine: &Engine, job: &Job) -> Counts {
     counts
 }
 
-/// What a task waits for if it is being moved or its node is unreachable.
+/// The reason for waiting of a task that is being moved or whose node is unreachable.
 pub(super) fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> Option<String> {
     if let Some(old) = engine.outgoing(job.task_id(index)) {
         if old.leaves_at.is_some() {
@@ -86,7 +86,7 @@ pub(super) fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> 
         None => "the task is rescheduled shortly".to_owned(),
     };
     Some(format!(
-        "its node {name}, out of sight for {}; {rest}",
+        "its node {name}, unreachable for {}; {rest}",
         span(away)
     ))
 }

@@ -130,6 +130,10 @@ impl Counts {
         self.lock().get(&key).copied().unwrap_or(0)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.lock().is_empty()
+    }
+
     /// Counts one more for as long as what this returns lives.
     pub(super) fn one_more(&self, key: Key) -> Counted {
         *self.lock().entry(key).or_default() += 1;

@@ -206,6 +206,11 @@ impl Directory {
         self.shared.open.of(key)
     }
 
+    /// Whether this node is forwarding any connection to a task.
+    pub(crate) fn has_connections(&self) -> bool {
+        !self.shared.open.is_empty()
+    }
+
     /// Connects to a port of one of the tasks that are meant, or for 0 to the first that it has: of two that are ready, to the
     /// one to which fewer connections lead, and to the next if that cannot be reached.
     pub(super) async fn connect<W: Way>(

@@ -105,7 +105,7 @@ pub(super) async fn run(
         faults: faults.clone(),
         sessions: Sessions::new(executor.clone(), !args.no_exec),
         volumes: VolumeData::new(rules.volumes(), executor.clone()),
-        services: directory,
+        services: directory.clone(),
         ingress: doors
             .as_ref()
             .map(|doors| doors.ingress.clone())
@@ -168,7 +168,7 @@ pub(super) async fn run(
     let services = Services::start(args, (listeners, doors), cluster, calls, looking);
     let joined = || data.forget_join_token();
     let outcome = tokio::select! {
-        outcome = until_left(driver, handle.clone(), faults) => outcome,
+        outcome = until_left(driver, handle.clone(), faults, directory) => outcome,
         refusal = refused(joining, admission.fresh_join, joined) => Err(refusal),
     };
     if outcome.is_err() {

@@ -11,9 +11,13 @@ use crate::cli::CliError;
 use crate::faults::Faults;
 use crate::node::driver::JoinState;
 use crate::node::handle::Handle;
+use crate::services::Directory;
 
 /// How long a first join that was refused may still succeed at another member.
 const JOIN_PATIENCE: Duration = Duration::from_secs(2);
+/// Maximum time that a shutdown waits for the connections that this node forwards.
+const CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(2);
+const CONNECTIONS_POLL: Duration = Duration::from_millis(20);
 
 /// Waits for a signal, leaves in order, and waits until that is done; a second signal ends at once.
 /// SIGHUP ends the daemon and leaves its tasks alone; SIGUSR2 does so too, and has it begin anew.
@@ -21,6 +25,7 @@ pub(super) async fn until_left(
     mut driver: tokio::task::JoinHandle<ExitCode>,
     handle: Handle,
     faults: Faults,
+    directory: Directory,
 ) -> Result<ExitCode, CliError> {
     let cannot = |error| CliError::Other(format!("cannot wait for signals: {error}"));
     let mut terminate = signal(SignalKind::terminate()).map_err(cannot)?;
@@ -60,9 +65,20 @@ pub(super) async fn until_left(
         tracing::info!(
             "leaving: services move to other nodes, and other tasks are stopped; signal again to exit at once"
         );
-        let leave = handle.clone();
-        tokio::spawn(async move { leave.command(Command::Leave).await });
+        tokio::spawn(leave(handle.clone(), directory.clone()));
     }
+}
+
+/// Begins to leave. A node without tasks is gone at once, so requests through its ingress or proxies first get time to finish.
+async fn leave(handle: Handle, directory: Directory) {
+    let finished = async {
+        while directory.has_connections() {
+            tokio::time::sleep(CONNECTIONS_POLL).await;
+        }
+    };
+    let _ = tokio::time::timeout(CONNECTIONS_TIMEOUT, finished).await;
+    // An error means that the driver has ended already.
+    let _ = handle.command(Command::Leave).await;
 }
 
 /// Ends with an error when the first join of a new node was refused and no member admitted it; `joined` is called when one

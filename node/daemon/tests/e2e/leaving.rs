@@ -250,7 +250,7 @@ async fn a_task_on_a_dead_node_is_not_shown_as_running() {
         let job = |name: &str, node: &str| {
             format!(
                 "[[job]]\nname = '{name}'\nrestart = 'always'\nconstraints = ['name={node}']\n\
-                 command = ['sleep', '{seconds}']\nupdate = {{ watch = '0s' }}\n"
+                 command = ['sleep', '{seconds}']\nupdate = {{ watch = '1ms' }}\n"
             )
         };
         std::fs::write(&file, job("away", "node-1") + &job("here", "node-0")).unwrap();

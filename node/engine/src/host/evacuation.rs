@@ -34,7 +34,7 @@ impl Evacuation {
     }
 }
 
-/// What to do with a placement before the deadline.
+/// The treatment of a placement before the deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     /// Ask its owner for a replacement.

@@ -63,7 +63,7 @@ fn is_complete_without(job: &JobDetail, name: &str) -> bool {
 }
 
 #[tokio::test]
-#[ignore = "takes more than a minute"]
+#[ignore = "takes about 40 seconds"]
 async fn a_rolling_reboot_fails_no_request_and_loses_no_write() {
     let Some(wires) = wires(4) else { return };
     let flags = [
