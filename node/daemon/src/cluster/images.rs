@@ -26,7 +26,7 @@ struct Candidate {
     image: ImageId,
     /// When it was built, in milliseconds since 1970.
     created_ms: u64,
-    /// Whether its node fetched it for a task. Such a copy says nothing about the user's intent.
+    /// Whether its node fetched it for a task. Such a copy was not chosen by a user.
     cached: bool,
     /// Whether it is on the node that resolves the name.
     is_local: bool,
@@ -101,7 +101,7 @@ fn choose(found: &[Candidate], previous: Option<&Previous>) -> Vec<(ImageId, boo
         };
         let newer = all().filter(|it| previous.is_some_and(|old| old.is_superseded_by(it)));
         let newer = newer.max_by_key(rank);
-        // A job that is over holds on to its image only while some node still has that under the name.
+        // The image of a finished job is reused only while some node still has it under this name.
         let is_kept = |id: &&ImageId| {
             previous.is_some_and(|old| !old.is_over) || all().any(|it| it.image.is_same(id))
         };

@@ -13,7 +13,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// A scheduled job of the project `home` whose runs take so many minutes.
+/// A scheduled job of the project `home` whose runs take `minutes` each.
 fn backup(pattern: &str, minutes: u64, overlap: Overlap) -> JobSpec {
     let mut spec = every(pattern, minutes * 60_000);
     spec.project = "home".into();
