@@ -428,7 +428,7 @@ impl Engine {
         if !self.host.is_leaving() {
             return;
         }
-        let is_copied = !self.final_copies_pending(now);
+        let is_copied = !self.final_copies_pending(now) && !self.volumes.local.is_clearing();
         let (owner, host, ctx) = self.split(now, fx);
         let told = owner.has_told(&ctx);
         if host.has_left(told && is_copied, now) {

@@ -43,7 +43,7 @@ pub(crate) struct VolumeCopies {
 pub(crate) struct Older {
     #[serde(rename = "c")]
     pub(crate) copy: VolumeCopy,
-    /// The `taken` of the copy that it precedes. This tells it from the copy of a deleted volume of the same name.
+    /// The `taken` of the copy that it precedes. This distinguishes it from the copy of a deleted volume of the same name.
     #[serde(rename = "n")]
     newer: Time,
     #[serde(skip)]

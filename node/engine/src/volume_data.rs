@@ -14,7 +14,7 @@ use crate::volume_groups::Usage;
 /// Maximum number of jobs whose usage is remembered.
 const MAX_USAGES: usize = 4_096;
 
-/// What is stored about the data of one volume.
+/// The stored state of the data of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {
@@ -38,7 +38,7 @@ pub(crate) struct Record {
     pub(crate) seen: [Option<Seen>; 2],
 }
 
-/// What the last successful check found.
+/// The result of the last successful check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Seen {
@@ -73,7 +73,7 @@ impl Fault {
 }
 
 impl Seen {
-    /// Compares what is on disk with what was there. `was_used` says that a task has run since the last check, and may
+    /// Compares a check with the previous one. `was_used` means that a task has run since the last check, and may
     /// have deleted its own files.
     fn compare(
         self,
@@ -216,6 +216,11 @@ impl LocalVolumes {
         result
     }
 
+    /// Whether data is being set aside or deleted.
+    pub(crate) fn is_clearing(&self) -> bool {
+        self.all.values().any(|volume| volume.is_clearing)
+    }
+
     pub(crate) fn is_home(&self, name: &str) -> bool {
         let volume = self.all.get(name);
         volume.is_some_and(|volume| volume.record.term.is_some())
@@ -262,14 +267,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_data_is_told_from_data_that_a_task_has_deleted() {
+    fn lost_data_is_distinguished_from_data_that_a_task_has_deleted() {
         let seen = Seen {
             exists: true,
             has_data: true,
             identity: Some(1),
         };
         let found = |identity, is_empty| Some(VolumeContent::new(identity, is_empty));
-        // What is on disk, whether a task has run, whether copies exist, and the fault.
+        // The state on disk, whether a task has run, whether copies exist, and the fault.
         for (found, was_used, has_copies, fault) in [
             (None, true, false, Some(Fault::Missing)),
             (found(Some(1), false), false, true, None),

@@ -18,8 +18,8 @@ const MAX_VOLUMES: usize = 16_384;
 /// written apart for longer is left where it is.
 const RACE: Duration = Duration::from_secs(60);
 
-/// How long the reason for which a home refused a task is shown. The owner asks again sooner.
-const REFUSAL_SHOWN: Duration = Duration::from_secs(10);
+/// How long an owner claims no room for a volume after its home has reported it as unavailable.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(2);
 /// Maximum number of characters of that reason.
 const MAX_REFUSAL: usize = 1_024;
 
@@ -169,7 +169,7 @@ impl Volumes {
     /// The home of a volume has refused a task for this reason.
     pub(crate) fn note_refusal(&mut self, from: NodeId, volume: String, reason: String, now: Time) {
         self.refusals
-            .retain(|_, (_, at)| now.since(*at) < REFUSAL_SHOWN);
+            .retain(|_, (_, at)| now.since(*at) < REFUSAL_PAUSE);
         if self.home(&volume) == Some(from) {
             let reason = reason.chars().take(MAX_REFUSAL).collect();
             self.refusals.insert(volume, (reason, now));
@@ -179,7 +179,7 @@ impl Volumes {
     /// Why the home of a volume has refused a task recently.
     pub(crate) fn refusal(&self, volume: &str, now: Time) -> Option<&str> {
         let (reason, at) = self.refusals.get(volume)?;
-        (now.since(*at) < REFUSAL_SHOWN).then_some(reason)
+        (now.since(*at) < REFUSAL_PAUSE).then_some(reason)
     }
 
     /// The name under which this node keeps data of a volume that no longer counts. The number is the next term.

@@ -50,7 +50,7 @@ fn merged(first: &impl Serialize, second: &impl Serialize) -> Value {
     Value::Object(fields.flatten().collect())
 }
 
-/// What `volume rm` is about to delete, as a sentence.
+/// The confirmation text of `volume rm`.
 pub(super) async fn deletion(
     client: &Client,
     name: &str,
@@ -115,7 +115,7 @@ fn drain_warning(volume: &VolumeStatus, has_deadline: bool) -> Option<String> {
     ))
 }
 
-/// Warns of `lost_after` in a cluster of two nodes, where neither can tell a dead peer from a broken link.
+/// Warns of `lost_after` in a cluster of two nodes, where neither can distinguish a dead peer from a broken link.
 pub(super) async fn warn_of_two_nodes<'a>(
     client: &Client,
     jobs: impl IntoIterator<Item = &'a JobRequest>,

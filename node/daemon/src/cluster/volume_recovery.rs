@@ -189,7 +189,7 @@ impl Cluster {
             .await
     }
 
-    /// Deletes the leftovers of a volume on all reachable nodes. Says whether there were any.
+    /// Deletes the leftovers of a volume on all reachable nodes. Returns whether there were any.
     pub(super) async fn delete_leftovers(&self, volume: &str) -> Result<bool, ApiError> {
         let list = self.list_volumes().await?;
         let all = list.items.iter().flat_map(|status| &status.leftovers);

@@ -148,7 +148,7 @@ impl Cluster {
     }
 }
 
-/// What the nodes report of one volume.
+/// Combines the reports of all nodes about one volume.
 fn combine(parts: &[(NodeVolumes, NodeRef)], name: &str, home: &NodeRef) -> VolumeStatus {
     let at_home = parts.iter().filter(|(_, node)| node.id == home.id);
     let mut homes = at_home.flat_map(|(part, _)| &part.homes);

@@ -29,7 +29,7 @@ pub(crate) enum VolumeRequest {
         to: NodeId,
         moves: bool,
     },
-    /// What the node knows of all volumes: `NodeVolumes`. Since version 7, as are those below.
+    /// The node's part of the state of all volumes: `NodeVolumes`. Since version 7, as are those below.
     Status,
     /// Deletes the node's leftovers of a volume: nothing.
     RemoveLeftovers(String),

@@ -51,7 +51,7 @@ impl Contents {
                 to,
                 before,
             } => {
-                // Registered before anybody can ask for the progress.
+                // Registered before a client can ask for the progress.
                 let ways = to.into_iter().map(|to| (to, data.begin(&volumes, to)));
                 let ways = ways.collect();
                 tokio::spawn(contents.copy_volumes(volumes, ways, before, events));

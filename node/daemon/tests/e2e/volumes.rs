@@ -1,6 +1,6 @@
 //! What users do with named volumes.
 
-use starling_api::JobDetail;
+use starling_api::{JobDetail, NodeState, NodeView};
 
 use crate::world::{SOON, World, until};
 
@@ -150,6 +150,94 @@ async fn a_volume_is_copied_and_moves_with_what_is_in_it() {
     assert!(
         names.contains(&"db.before-3".to_owned()) && names.len() == 2,
         "{names:?}"
+    );
+    world.end().await;
+}
+
+/// Waits until the output of a command contains a text.
+async fn shows(world: &World, at: usize, args: &[&str], text: &str) {
+    until(text, SOON, async || {
+        let shown = world.cli(at, args).await.ok();
+        shown.contains(text).then_some(()).ok_or(shown)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_volume_is_restored_promoted_and_adopted_and_its_copy_is_protected() {
+    let mut world = World::of(2).await;
+    let write = format!("echo first >> {LOG}");
+    let job = [
+        "run",
+        "--wait",
+        "--volume",
+        "db:every=1h",
+        "--",
+        "sh",
+        "-c",
+        &write,
+    ];
+    world.cli(0, &job).await.ok();
+    shows(&world, 0, &["volume", "ls"], "up to date").await;
+    let here = home(&world).await;
+    let at = usize::from(here.as_bytes()[5] - b'0');
+    let other = 1 - at;
+    shows(&world, other, &["volume", "ls"], "1/1").await;
+    for refused in [
+        &["forget", "db"][..],
+        &["rm", "db", "-y"],
+        &["promote", "db"],
+    ] {
+        let error = world
+            .cli(other, &[&["volume"], refused].concat())
+            .await
+            .fails(1);
+        assert!(error.contains("--force"), "{error}");
+    }
+
+    let folder = world.member(at).dir.join("volumes/db");
+    std::fs::remove_dir_all(&folder).unwrap();
+    assert_eq!(starts(&world, 0).await, "first\n");
+    shows(
+        &world,
+        other,
+        &["events", "--since", "1h"],
+        "volume db was restored",
+    )
+    .await;
+
+    world.keep_address(at).await;
+    world.fleet.kill(at, true);
+    std::fs::write(folder.join("log"), "only on the old home\n").unwrap();
+    let is_dead = |node: &NodeView| node.state == NodeState::Dead;
+    world.node_when(other, &here, SOON, is_dead).await;
+    world.cli(other, &["volume", "promote", "db"]).await.ok();
+    assert_eq!(starts(&world, other).await, "first\n");
+
+    world.boot(at).await;
+    let leftover = format!("leftover db.before-3 on {here}");
+    shows(&world, other, &["volume", "inspect", "db"], &leftover).await;
+    assert!(!folder.exists());
+    let adopt = ["volume", "adopt", "db", &here, "--force"];
+    world.cli(other, &adopt[..4]).await.fails(1);
+    world.cli(other, &adopt).await.ok();
+    assert_eq!(starts(&world, at).await, "only on the old home\n");
+
+    shows(
+        &world,
+        at,
+        &["volume", "inspect", "db"],
+        "leftover db.before-4",
+    )
+    .await;
+    world
+        .cli(at, &["volume", "rm", "db", "-y", "--force"])
+        .await
+        .ok();
+    let left = world.client(at).volume_status().await.unwrap();
+    assert!(
+        left.items.is_empty() && left.leftovers.is_empty(),
+        "{left:?}"
     );
     world.end().await;
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use starling_placement::Constraint;
 use starling_wire::{JobSpec, Time, VolumeHome};
 
 use super::Engine;
@@ -171,6 +172,7 @@ impl Engine {
 
     /// Notes which volumes are in use, begins the checks that are due, and sets stale data aside.
     pub(super) fn check_volumes(&mut self, users: &VolumeUsers, now: Time, fx: &mut Effects) {
+        let has_engine = Constraint::runs_containers().met_by(&self.gossip.my_fixed().labels);
         let names: Vec<String> = self.volumes.local.all.keys().cloned().collect();
         for name in names {
             let is_changing = self.volumes.is_reserved_volume(&name, now)
@@ -196,7 +198,12 @@ impl Engine {
             } else if !in_use && !volume.record.invalid {
                 self.volumes.local.all.remove(&name);
                 fx.saves.push(rows::save_record(&name, None));
-            } else if !in_use && volume.retry <= now {
+            } else if !has_engine && volume.record.seen[usize::from(true)].is_some() {
+                // After a reboot the container engine may start later than the daemon.
+                let error = "its old data is in a container engine that does not answer";
+                volume.error = Some(error.to_owned());
+            } else if !in_use && volume.retry <= now && !self.host.is_leaving() {
+                // A node that leaves does this after its next start, so that it is not interrupted.
                 volume.is_clearing = true;
                 let aside = Some(aside);
                 let clear = VolumeEffect::Clear {

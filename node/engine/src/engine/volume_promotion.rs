@@ -101,7 +101,7 @@ impl Engine {
         self.promote(copies, Cause::Given, now);
     }
 
-    /// The home of a volume if it has this term. Otherwise the sender is told the current home.
+    /// The home of a volume if it has this term. Otherwise the sender gets the current home.
     fn current_home(
         &mut self,
         from: NodeId,

@@ -6,7 +6,7 @@ use starling_wire::{VolumeCopy, VolumeHome};
 
 use super::Engine;
 
-/// What the home of a volume knows about it.
+/// The state of a volume on its home.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct VolumeStatus {

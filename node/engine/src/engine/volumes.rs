@@ -102,7 +102,7 @@ impl Engine {
         }
     }
 
-    /// Stops tasks whose copied volume has another home. They were told to stop when that became known, unless the
+    /// Stops tasks whose copied volume has another home. They were stopped when that became known, unless the
     /// daemon ended in that moment.
     fn send_tasks_home(&mut self, users: &VolumeUsers, now: Time, fx: &mut Effects) {
         let users = users.values().flatten();

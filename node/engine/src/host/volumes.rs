@@ -110,7 +110,7 @@ impl Host {
         }
     }
 
-    /// Whether a volume of the job is unavailable here. Its owner is told why.
+    /// Whether a volume of the job is unavailable here. The reason is sent to its owner.
     pub(super) fn lacks_volume(owner: NodeId, spec: &JobSpec, ctx: &mut Ctx<'_>) -> bool {
         let Some((volume, reason)) = ctx.volumes.unavailable_for(spec) else {
             return false;

@@ -22,8 +22,8 @@ pub(super) enum Binding {
     First,
     /// Where the data of this volume is.
     To(NodeId, String),
-    /// Nowhere: these two volumes are on different nodes.
-    Apart(String, String),
+    /// Nowhere, because no node has all its volumes in a usable state. The text is what the tasks wait for.
+    Apart(String),
 }
 
 impl Binding {
@@ -47,12 +47,22 @@ impl Binding {
 
 impl Owner {
     pub(super) fn binding(&self, spec: &JobSpec, ctx: &Ctx<'_>) -> Binding {
+        // A home that has just refused a task is not asked again at once.
+        let refusal = spec.kept_volumes().find_map(|name| {
+            let (reason, home) = (ctx.volumes.refusal(name, ctx.now)?, ctx.volumes.get(name)?);
+            Some(format!("its volume {name} on {}: {reason}", home.host))
+        });
+        if let Some(reason) = refusal {
+            return Binding::Apart(reason);
+        }
         let mut binding = Binding::None;
         for name in spec.binding_volumes() {
             let home = self.volume_home(name, ctx);
             binding = match (binding, home) {
                 (Binding::To(node, first), Some(home)) if home != node => {
-                    return Binding::Apart(first, name.to_owned());
+                    return Binding::Apart(format!(
+                        "one node with both its volumes: {first} and {name} are on different ones"
+                    ));
                 }
                 (Binding::To(node, first), _) => Binding::To(node, first),
                 (_, Some(home)) => Binding::To(home, name.to_owned()),
@@ -164,9 +174,7 @@ impl Owner {
     ) -> String {
         match self.binding(spec, ctx) {
             Binding::None | Binding::First => otherwise,
-            Binding::Apart(one, other) => {
-                format!("one node with both its volumes: {one} and {other} are on different ones")
-            }
+            Binding::Apart(reason) => reason,
             Binding::To(node, volume) => {
                 let member = ctx.gossip.member(&node);
                 let name = member.and_then(|member| member.fixed).map(|f| &*f.name);
@@ -174,13 +182,7 @@ impl Owner {
                 let name = name.or_else(known).unwrap_or("another node");
                 match member.map(|member| (member.state, member.since)) {
                     Some((MemberState::Alive, _)) => {
-                        let mut names = spec.binding_volumes();
-                        match names.find_map(|v| Some((v, ctx.volumes.refusal(v, ctx.now)?))) {
-                            Some((volume, reason)) => {
-                                format!("its volume {volume} on {name}: {reason}")
-                            }
-                            None => format!("{otherwise}: {name}, which has its volume {volume}"),
-                        }
+                        format!("{otherwise}: {name}, which has its volume {volume}")
                     }
                     Some((MemberState::Left, _)) => {
                         format!("{name}, which has its volume {volume} and has left the cluster")

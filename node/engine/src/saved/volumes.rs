@@ -66,3 +66,47 @@ pub(crate) fn save_older(volume: &str, older: Option<&Older>) -> Save {
 pub(crate) fn save_hands_over(on: bool) -> Save {
     row(HANDS_OVER, "", on.then_some(&true))
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use data_encoding::HEXLOWER;
+
+    use super::*;
+
+    /// Rows as this format was first written.
+    const RECORDED: [(&str, &str); 4] = [
+        (
+            "x/d/db",
+            "a66174026169f5616ef5617705616307617382a36165f56164f5616909f6",
+        ),
+        (
+            "x/u/p/db",
+            "a46176816264626170a1626462a2616e0161651903e8616380616ef5",
+        ),
+        (
+            "x/o/db",
+            "a26163a56176626462617401616e582005050505050505050505050505050505050505050505050505050505050505056168636e6173616103616e04",
+        ),
+        ("x/h/", "f5"),
+    ];
+
+    #[test]
+    fn recorded_rows_are_read_and_written_unchanged() {
+        let rows =
+            RECORDED.map(|(key, hex)| (key.into(), HEXLOWER.decode(hex.as_bytes()).unwrap()));
+        let saved = Saved {
+            rows: rows.to_vec(),
+            held: Vec::new(),
+        };
+        let mut volumes = Volumes::default();
+        saved.read_local_volumes(&mut volumes).unwrap();
+        let written = [
+            save_record("db", Some(&volumes.local.all["db"].record)),
+            save_usage("p/db", volumes.local.usages.get("p/db")),
+            save_older("db", volumes.copies.older.get("db")),
+            save_hands_over(volumes.local.hands_over),
+        ];
+        assert_eq!(written.map(|save| (save.key, save.value.unwrap())), rows);
+    }
+}

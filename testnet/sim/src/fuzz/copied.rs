@@ -1,5 +1,6 @@
 //! A service whose volume is copied, in all weathers: it never runs beside its data, a copy takes the place of a home only
-//! when that was away for as long as its job says, and in the end one home counts.
+//! when that was away for as long as its job says, and in the end one home counts. Its second volume always has
+//! data of the same moment, also after the home has lost one of the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,6 +16,8 @@ use super::run::{Run, SECOND};
 use crate::sim::World;
 
 const VOLUME: &str = "db";
+/// It has no policy of its own, and is copied as part of the group.
+const SECOND_VOLUME: &str = "wal";
 /// It is looked at once a second.
 const SLACK: Duration = Duration::from_secs(3);
 
@@ -47,7 +50,7 @@ impl Run {
             },
             attempts: u32::MAX,
             restart: Restart::Always,
-            volumes: vec![VOLUME.into()],
+            volumes: vec![VOLUME.into(), SECOND_VOLUME.into()],
             volume_copies: [(VOLUME.to_owned(), policy)].into(),
             ..JobSpec::default()
         }
@@ -113,6 +116,12 @@ impl Run {
                     watch.seen.insert(*other, now);
                 }
             }
+            let mut found = self.world.machines.iter().map(|m| &m.volumes.found);
+            if let Some(found) = found.find(|f| f.get(VOLUME) != f.get(SECOND_VOLUME)) {
+                return Err(format!(
+                    "at {now} a task has found data of two moments: {found:?}"
+                ));
+            }
             let places = Self::places(&self.world, job);
             if let Some(stray) = places.iter().find(|place| !watch.homes.contains(place)) {
                 let story = self.story(job, None);
@@ -120,6 +129,21 @@ impl Run {
                     "at {now} it runs on {stray:?}, which has no data:{story}"
                 ));
             }
+        }
+        Ok(())
+    }
+
+    /// The home loses its power and the directory of one volume, once the copies are made.
+    fn lose_data(&mut self, watch: &mut Watch, what: (JobId, Duration)) -> Result<(), String> {
+        self.clear()?;
+        self.watch(watch, what, 90)?;
+        if let Some(home) = Self::home(&self.world).and_then(|home| home.node) {
+            self.world.kill(home, true);
+            let volume = [VOLUME, SECOND_VOLUME][self.rng.random_range(0..2)];
+            if let Some(machine) = self.world.machines.get_mut(&home) {
+                machine.volumes.disk.remove(volume);
+            }
+            self.seen.faults += 1;
         }
         Ok(())
     }
@@ -137,7 +161,7 @@ impl Run {
         let all_know = |world: &World| {
             let nodes = world.nodes().into_iter();
             let mut engines = nodes.filter_map(|node| world.engine(node));
-            engines.all(|engine| engine.volume_copies().count() == count)
+            engines.all(|engine| engine.volume_copies().count() == 2 * count)
         };
         if !self.world.run_until(60 * SECOND, all_know) {
             return Err(format!("it is not copied:{}", self.story(job, None)));
@@ -158,6 +182,7 @@ impl Run {
                     self.lost.push(home);
                     self.seen.faults += 1;
                 }
+                Some(_) if round + rounds == doomed => self.lose_data(&mut watch, what)?,
                 Some(home) => {
                     let tasks_too = self.rng.random_bool(0.7);
                     self.world.kill(home, tasks_too);

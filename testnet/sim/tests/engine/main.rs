@@ -29,4 +29,5 @@ mod survival;
 mod told;
 mod updates;
 mod volume_copies;
+mod volume_safety;
 mod volumes;

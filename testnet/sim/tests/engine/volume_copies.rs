@@ -12,7 +12,7 @@ use starling_wire::{CopyPolicy, JobId, JobSpec, NodeId, Restart, Time};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn world(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
+pub(crate) fn world(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
     let mut options = Options::new(nodes);
     for machine in &mut options.machines {
         for (key, value) in [("process-volumes", "kept"), ("volume-copies", "made")] {
@@ -25,7 +25,7 @@ fn world(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
     (world, nodes)
 }
 
-fn service(every: Duration, lost_after: Option<Duration>) -> JobSpec {
+pub(crate) fn service(every: Duration, lost_after: Option<Duration>) -> JobSpec {
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap();
     let policy = CopyPolicy {
         count: 1,
@@ -49,7 +49,7 @@ fn service(every: Duration, lost_after: Option<Duration>) -> JobSpec {
     }
 }
 
-fn running(world: &World, job: JobId) -> Vec<NodeId> {
+pub(crate) fn running(world: &World, job: JobId) -> Vec<NodeId> {
     let machines = world.machines.iter().filter(|machine| {
         let mut tasks = machine.tasks.iter();
         tasks.any(|(id, runs)| id.job == job && runs.ended.is_none())
@@ -69,7 +69,7 @@ fn start(world: &mut World, owner: NodeId, spec: JobSpec) -> (JobId, NodeId) {
     (job, running(world, job)[0])
 }
 
-fn told(world: &World, kind: EventKind) -> Vec<String> {
+pub(crate) fn told(world: &World, kind: EventKind) -> Vec<String> {
     let events = world
         .events
         .iter()

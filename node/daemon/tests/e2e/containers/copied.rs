@@ -107,3 +107,64 @@ async fn a_database_runs_elsewhere_with_its_copy_when_its_node_is_lost() {
     there.is_empty().await;
     world.end().await;
 }
+
+#[tokio::test]
+async fn a_removed_volume_is_restored_and_a_former_home_renames_its_own() {
+    let (Some(one), Some(other)) = (OwnEngine::with(&[]).await, OwnEngine::with(&[]).await) else {
+        return;
+    };
+    let engines = [one, other];
+    let mut world = World::with(1, &["--no-containers"]).await;
+    for engine in &engines {
+        world.fleet.set_flags(&["--docker-host", &engine.socket()]);
+        world.fleet.add().await.unwrap();
+    }
+    world.formed(3).await;
+    // Appends a line, and returns the index of the home once the final copy is made.
+    let append = async |name: &str| {
+        let job = JobRequest {
+            name: Some(name.to_owned()),
+            volumes: vec!["db:/data:every=1h".into()],
+            ..OwnEngine::job(&format!("echo {name} >>/data/log"))
+        };
+        world.client(0).submit(&job).await.unwrap();
+        world.over(0, name).await;
+        until("the final copy is made", SOON, async || {
+            let list = world.client(0).volume_status().await.unwrap();
+            let volume = list.items.iter().find(|volume| volume.up_to_date);
+            let at = volume.map(|volume| usize::from(volume.node.name.as_bytes()[5] - b'1'));
+            at.ok_or_else(|| format!("{list:?}"))
+        })
+        .await
+    };
+    let at = append("first").await;
+    let home = &engines[at];
+    until("the volume is removed", SOON, async || {
+        home.docker(&["volume", "rm", "db"])
+    })
+    .await;
+    append("second").await;
+    let log = |path: PathBuf| std::fs::read_to_string(path).map_err(|error| error.to_string());
+    assert_eq!(log(data(home, "log")).unwrap(), "first\nsecond\n");
+
+    let next = format!("node-{}", 2 - at);
+    world
+        .cli(0, &["volume", "copy", "db", &next, "--move"])
+        .await
+        .ok();
+    until("the old data is set aside", SOON, async || {
+        let is_left = data(home, "log").exists();
+        (!is_left)
+            .then_some(())
+            .ok_or_else(|| "it has its name".to_owned())
+    })
+    .await;
+    let leftover = home.path("data/volumes/db.before-3/_data/log");
+    assert_eq!(log(leftover.clone()).unwrap(), "first\nsecond\n");
+    world
+        .cli(0, &["volume", "rm", "db", "--leftovers", "-y"])
+        .await
+        .ok();
+    assert!(!leftover.exists() && data(&engines[1 - at], "log").exists());
+    world.end().await;
+}
