@@ -95,8 +95,9 @@ async fn survives_kills(kind: (&str, &str), env: &[(&str, &str)]) {
     else {
         return;
     };
-    let kills = std::env::var("STARLING_KILLS").map_or(20, |text| text.parse().unwrap());
+    let kills: u32 = std::env::var("STARLING_KILLS").map_or(20, |text| text.parse().unwrap());
     let (mut home, mut transactions) = db.checked(0, 0).await;
+    let mut start = 0;
     for kill in 1..=kills {
         let survivor = (home + 1) % 3;
         let busy_from = SystemTime::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(1);
@@ -110,9 +111,16 @@ async fn survives_kills(kind: (&str, &str), env: &[(&str, &str)]) {
         })
         .await;
         db.world.fleet.kill(home, false);
-        let (heir, found) = db.checked(kill, survivor).await;
+        // A restart on the old home is checked too, but is not the failover.
+        let (heir, found) = loop {
+            start += 1;
+            match db.checked(start, survivor).await {
+                (node, _) if node == home => eprintln!("the task had restarted on node-{home}"),
+                check => break check,
+            }
+        };
         eprintln!("kill {kill}: node-{home} to node-{heir}, consistent with {found} transactions");
-        assert!(heir != home && found > transactions);
+        assert!(found > transactions);
         db.world.boot(home).await;
         db.world.formed(3).await;
         (home, transactions) = (heir, found);
