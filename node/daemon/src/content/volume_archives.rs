@@ -1,6 +1,8 @@
 //! Export and import of volumes on their home. Archives travel between nodes as content.
 
-use std::io::{self, BufWriter, Read, Write};
+mod streams;
+
+use std::io::{self, BufWriter};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,6 +25,7 @@ use super::volumes::Chunks;
 use super::{Contents, Label};
 use crate::convert::volumes;
 use crate::http::ItemStream;
+use streams::{Counted, PieceReader, PieceWriter};
 
 /// Interval between progress reports.
 const REPORT: Duration = Duration::from_millis(500);
@@ -561,49 +564,4 @@ fn invalid_archive(problem: &str) -> ApiError {
 
 fn unavailable(text: &str) -> ApiError {
     ApiError::new(codes::UNAVAILABLE, text)
-}
-
-/// Reads content and counts its bytes. Dropping the other reference to the counter cancels the reading.
-struct Counted(Chunks, Arc<AtomicU64>);
-
-impl Read for Counted {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if Arc::strong_count(&self.1) == 1 {
-            return Err(io::Error::other("the import was cancelled"));
-        }
-        let count = self.0.read(buffer)?;
-        self.1.fetch_add(count as u64, Ordering::Relaxed);
-        Ok(count)
-    }
-}
-
-struct PieceWriter(mpsc::Sender<io::Result<Vec<u8>>>);
-
-impl Write for PieceWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let sent = self.0.blocking_send(Ok(bytes.to_vec()));
-        sent.map(|()| bytes.len())
-            .map_err(|_| io::ErrorKind::BrokenPipe.into())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-struct PieceReader(mpsc::Receiver<io::Result<Vec<u8>>>, io::Cursor<Vec<u8>>);
-
-impl Read for PieceReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let count = self.1.read(buffer)?;
-            if count > 0 || buffer.is_empty() {
-                return Ok(count);
-            }
-            match self.0.blocking_recv() {
-                Some(piece) => self.1 = io::Cursor::new(piece?),
-                None => return Ok(0),
-            }
-        }
-    }
 }
