@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha12Rng;
 use starling_engine::{Command, CommandError, JobState, Target};
 use starling_placement::Resources;
 use starling_sim::sim::World;
@@ -470,5 +472,56 @@ fn a_process_with_a_port_is_updated_on_a_single_node() {
             acted(w, new).is_some_and(|job| job.update.complete)
         }));
         assert_eq!(both, overlaps, "{order:?}");
+    }
+}
+
+#[test]
+fn a_service_has_exactly_its_replicas_after_random_maintenance_and_faults() {
+    for seed in 0..20 {
+        let mut rng = ChaCha12Rng::seed_from_u64(seed);
+        let (mut world, nodes) = formed(seed, 4);
+        let order = [Order::Automatic, Order::StopFirst][rng.random_range(0..2)];
+        let spec = [service, listening][rng.random_range(0..2)](3, order);
+        let job = world.submit(nodes[0], spec).unwrap();
+        for _ in 0..12 {
+            world.run_for(Duration::from_millis(rng.random_range(0..5_000)));
+            let node = nodes[rng.random_range(0..4)];
+            let task = TaskId {
+                job,
+                index: rng.random_range(0..3),
+            };
+            match rng.random_range(0..9) {
+                _ if world.engine(node).is_none() => world.boot(node),
+                0 | 1 => drain(&mut world, node, Some(SECOND * rng.random_range(0..30))),
+                2 => undrain(&mut world, node),
+                3 => _ = world.command(node, Command::Leave),
+                4 => world.kill(node, rng.random()),
+                5 => _ = world.command(node, Command::Stop(Target::Task(task))),
+                6 => world.cut(
+                    &[node],
+                    &nodes
+                        .iter()
+                        .copied()
+                        .filter(|other| *other != node)
+                        .collect::<Vec<_>>(),
+                ),
+                7 => world.network.loss = rng.random_range(0.0..0.2),
+                _ => world.heal(),
+            }
+        }
+        world.heal();
+        world.network.loss = 0.0;
+        // Every shutdown ends within its limit.
+        world.run_for(140 * SECOND);
+        for node in &nodes {
+            if world.engine(*node).is_none() {
+                world.boot(*node);
+            }
+            undrain(&mut world, *node);
+        }
+        world.run_for(120 * SECOND);
+        let found = (running(&world, job).len(), serving(&world, job).len());
+        assert_eq!(found, (3, 3), "seed {seed}: {:?}", acted(&world, job));
+        assert_eq!(world.violations(), [""; 0], "seed {seed}");
     }
 }
