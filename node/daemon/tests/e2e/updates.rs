@@ -127,3 +127,30 @@ async fn a_process_that_fails_its_checks_is_started_anew() {
     world.over(1, &id).await;
     world.end().await;
 }
+
+#[tokio::test]
+async fn rollback_skips_restarts_and_apply_fails_while_an_update_is_paused() {
+    let world = World::of(1).await;
+    let file = world.root().join("web.toml");
+    let path = file.to_str().unwrap();
+    let apply = async |text: String| {
+        std::fs::write(&file, text.replace("count = 3", "count = 1")).unwrap();
+        world.cli(0, &["apply", "-f", path]).await
+    };
+    let patient = |seconds, check| service(seconds, check).replace("'6s'", "'10m'");
+    apply(patient(1_000, "up")).await.ok();
+    apply(patient(2_000, "up")).await.ok();
+    world.cli(0, &["restart", "web"]).await.ok();
+    let restored = world.cli(0, &["rollback", "web"]).await.ok();
+    let spec = world.client(0).job(restored.trim()).await.unwrap().spec;
+    assert!(spec.command[2].ends_with("sleep 1000"), "{spec:?}");
+
+    let broken = service(3_000, "never").replace("'6s'", "'500ms', on_failure = 'pause'");
+    for _ in 0..2 {
+        let error = apply(broken.clone()).await.fails(1);
+        assert!(error.contains("starling rollback"), "{error}");
+    }
+    world.cli(0, &["stop", "web"]).await.ok();
+    world.over(0, restored.trim()).await;
+    world.end().await;
+}

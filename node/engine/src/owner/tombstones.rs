@@ -14,11 +14,11 @@ use crate::saved;
 /// The most jobs that are remembered to be over; the oldest are forgotten first.
 const MAX_CLOSED: usize = 1 << 16;
 
-/// A job that is over and forgotten.
+/// Marks a finished job whose record has been deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tombstone {
     pub(crate) since: Time,
-    /// The job was an incomplete update. Another owner may have completed it during a partition.
+    /// The job was an incomplete update that no user had stopped. Another owner may have completed it during a partition.
     pub(crate) is_provisional: bool,
 }
 
@@ -68,7 +68,7 @@ impl Owner {
 
     /// Forgets a job and remembers that there is nothing left to do for it.
     pub(super) fn close(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
-        let is_incomplete = |job: &Job| job.spec.replaces.is_some() && !job.update.complete;
+        let is_incomplete = |job: &Job| job.is_rolled_back() || job.is_updating();
         let tombstone = Tombstone {
             since: ctx.now,
             is_provisional: self.jobs.get(&id).is_some_and(is_incomplete),

@@ -167,6 +167,8 @@ impl Run {
             update: None,
             ..dependency("migrate", self.version(None))
         };
+        // A paused daemon would not acknowledge in time.
+        self.world.run_for(3 * SECOND);
         for spec in [web, db, migrate] {
             let node = self.some_node();
             self.world

@@ -227,3 +227,11 @@ fn a_task_that_was_leaving_in_an_earlier_term_is_counted() {
 fn a_later_owner_waits_before_it_ends_a_rollback() {
     run(985_060, Weather::Updated);
 }
+
+/// The fuzzer submitted a job to a daemon that was still paused.
+#[test]
+fn a_dependent_service_is_submitted_after_the_last_pause() {
+    for seed in [2_003_788, 2_005_184] {
+        run(seed, Weather::Ordered);
+    }
+}
