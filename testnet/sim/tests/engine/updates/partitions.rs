@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_engine::{Command, EventKind, JobState};
+use starling_engine::{Command, EventKind, JobState, Target};
 use starling_sim::sim::{Options, World};
 use starling_wire::jobs::JobMessage;
 use starling_wire::{JobId, Message, NodeId};
@@ -87,6 +87,19 @@ fn survivor(world: &mut World) -> JobId {
     versions[0]
 }
 
+const fn is_version_report(message: &Message) -> bool {
+    matches!(message, Message::Jobs(JobMessage::Versions(_)))
+}
+
+/// Heals the partition, and returns whether the exchange of records alone leaves both versions running.
+fn both_run_without_reports(world: &mut World, versions: [JobId; 2]) -> bool {
+    world.loses = Some(Box::new(|_, _, message| is_version_report(message)));
+    world.heal();
+    world.run_for(2 * MINUTE);
+    world.loses = None;
+    versions.iter().all(|job| !running(world, *job).is_empty())
+}
+
 fn is_explained(world: &World, job: JobId, text: &str) -> bool {
     let mut events = world.events.iter().map(|(_, _, event)| event);
     events.any(|event| {
@@ -132,6 +145,22 @@ fn a_completed_update_outlasts_its_rollback_on_the_other_side() {
 }
 
 #[test]
+fn a_stop_by_the_user_outlasts_an_update_that_the_other_side_completed() {
+    let (mut world, nodes) = short_retention(1, 2);
+    let old = world.submit(nodes[0], service(2, WELL)).unwrap();
+    world.run_for(5 * SECOND);
+    let new = world
+        .submit(nodes[0], replacing(old, service(2, WELL)))
+        .unwrap();
+    world.cut(&nodes[..1], &nodes[1..]);
+    world.command(nodes[0], Command::Stop(Target::Job(new)));
+    world.run_for(5 * MINUTE);
+    assert!(world.job(nodes[0], new).is_none() && running(&world, new).len() == 2);
+    world.heal();
+    assert!(world.run_until(2 * MINUTE, |w| running(w, new).is_empty()));
+}
+
+#[test]
 fn forked_versions_are_compared_after_their_common_records_have_expired() {
     for seed in 0..4 {
         let (mut world, first, sides) = separate_owners(seed);
@@ -140,6 +169,7 @@ fn forked_versions_are_compared_after_their_common_records_have_expired() {
         let latest =
             sides.map(|side| (0..depth).fold(first, |job, _| update(&mut world, &side, job)));
         world.run_for(5 * MINUTE);
+        assert!(both_run_without_reports(&mut world, latest), "seed {seed}");
         let kept = survivor(&mut world);
         let stopped = latest[usize::from(latest[0] == kept)];
         assert!(latest.contains(&kept), "seed {seed}");
@@ -173,18 +203,33 @@ fn a_completed_update_stops_the_earlier_version_without_a_common_owner() {
 
 #[test]
 fn an_update_finds_the_earlier_version_though_its_owners_restart_as_the_partition_ends() {
-    for seed in 0..24 {
-        let (mut world, first, sides) = separate_owners(seed / 6);
-        let side = &sides[seed as usize / 6 % 2];
-        let node = actor(&world, side, first);
+    // In some runs this side keeps the earlier version, or hands the update over before the restart.
+    let mut separated = 0;
+    for seed in 0..8 {
+        let (mut world, first, [side, _]) = separate_owners(seed);
+        // The links return first, so that the update is young when the records meet.
+        hide_records(&mut world, &side);
+        world.heal();
+        assert!(world.run_until(MINUTE, World::is_formed));
+        let node = actor(&world, &side, first);
         let mut slow = replacing(first, service(2, &["sim", "20000"]));
         slow.update.as_mut().unwrap().within_ms = 600_000;
         let new = world.submit(node, slow).unwrap();
         world.run_for(2 * SECOND);
-        world.heal();
-        assert!(world.run_until(MINUTE, World::is_formed));
-        world.run_for(Duration::from_millis(seed % 6 * 1_500));
-        restart(&mut world, side);
+        // The other side wins the earlier version and never gets the record of the update.
+        let own = side.clone();
+        world.loses = Some(Box::new(move |_, to, message| match message {
+            Message::Jobs(JobMessage::Copy { items, .. }) => {
+                !own.contains(&to) && items.iter().any(|copy| copy.job == new)
+            }
+            _ => is_version_report(message),
+        }));
+        let is_forgotten = |w: &World| side.iter().all(|node| w.job(*node, first).is_none());
+        world.run_until(10 * SECOND, is_forgotten);
+        world.run_for(SECOND);
+        restart(&mut world, &side);
+        separated += u32::from(both_run_without_reports(&mut world, [first, new]));
         assert_eq!(survivor(&mut world), new, "seed {seed}");
     }
+    assert!(separated > 0);
 }
