@@ -61,6 +61,7 @@ impl Owner {
             let id = item.job;
             let ended = if item.whole { item.ended } else { 0 };
             let generation = item.generation;
+            let highest = item.tasks.iter().map(|task| task.index).max();
             match self.take_copy(from, item, ctx) {
                 Answer::Owing => owing.push(id),
                 Answer::Unknown => unknown.push(id),
@@ -68,7 +69,10 @@ impl Owner {
                 Answer::Taken | Answer::Nothing => {}
             }
             let known = self.jobs.get(&id);
-            let lacks = |job: &Job| job.generation == generation && job.counts.ended() < ended;
+            // After a scale-down the sender may have tasks that never existed here. Requesting them would never end.
+            let fits = |job: &Job| highest.is_none_or(|index| index < job.len());
+            let lacks =
+                |job: &Job| job.generation == generation && job.counts.ended() < ended && fits(job);
             if known.is_some_and(lacks) {
                 lacking.push(id);
             }

@@ -235,3 +235,10 @@ fn a_dependent_service_is_submitted_after_the_last_pause() {
         run(seed, Weather::Ordered);
     }
 }
+
+/// Owners had different numbers of tasks after a scale-down, and resent the stopped job to each other in a tight loop.
+#[test]
+fn owners_stop_exchanging_a_job_that_was_scaled_down() {
+    let seen = play(2_000_207, Weather::Updated, None).unwrap();
+    assert!(seen.events < 500_000, "{} events", seen.events);
+}
