@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use starling_placement::Constraint;
-use starling_wire::{JobSpec, Time, VolumeHome};
+use starling_wire::update::Order;
+use starling_wire::{JobId, JobSpec, Time, VolumeHome};
 
 use super::Engine;
 use super::volumes::{LOOK, RETRY, report};
@@ -108,6 +109,9 @@ impl Engine {
     /// Starts the tasks that wait for their volumes, or gives them back to their owners.
     pub(super) fn release_starts(&mut self, users: &VolumeUsers, now: Time, fx: &mut Effects) {
         for (task, spec, since) in self.host.delayed_starts() {
+            if awaits_rollback(task.job, &spec, users) {
+                continue;
+            }
             let mut gate = Gate::Open;
             for name in spec.kept_volumes() {
                 let next = self.gate(name, (&spec, since), users, now, fx);
@@ -319,6 +323,19 @@ impl Engine {
         self.volumes.next = Some(now);
         Ok(Reply::Done)
     }
+}
+
+/// Whether a rolled-back version of a single-replica service still uses one of its volumes. The two must not write at once.
+fn awaits_rollback(job: JobId, spec: &JobSpec, users: &VolumeUsers) -> bool {
+    let mut users = spec
+        .kept_volumes()
+        .filter_map(|name| users.get(name))
+        .flatten();
+    users.any(|user| {
+        let order = user.spec.update.as_ref().map(|update| update.order);
+        let is_single = spec.count == 1 && user.spec.count == 1;
+        user.spec.replaces == Some(job) && is_single && order != Some(Order::StartFirst)
+    })
 }
 
 fn is_check_due(volume: &LocalVolume, in_engine: bool, now: Time) -> bool {

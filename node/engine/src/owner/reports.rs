@@ -161,7 +161,7 @@ impl Owner {
         let Some(job) = self.jobs.get_mut(&id.job) else {
             return Note::Halt;
         };
-        let policy = policy(job);
+        let (policy, is_recovering) = (policy(job), job.role.paused_until().is_some());
         let spec = Arc::clone(&job.spec);
         let Some(task) = job.task_mut(id.index) else {
             return Note::Halt;
@@ -178,6 +178,10 @@ impl Owner {
         let has_data = task
             .node
             .and_then(|node| ctx.volumes.decides(&spec, from, node));
+        if is_placed && has_data == Some(false) && is_recovering && !task.confirmed {
+            // After a restart, both the saved placement and the saved home of the volume may be out of date.
+            return Note::Wait;
+        }
         if is_placed && !has_data.unwrap_or_else(|| wins(policy, task, epoch, began)) {
             self.stop_duplicate(from, id, (epoch, began), ctx);
             return Note::Wait;

@@ -476,6 +476,6 @@ fn bars(old: &JobSpec, new: &JobSpec) -> bool {
     if shares_network(old) && shares_network(new) {
         return true;
     }
-    let volumes: BTreeSet<&str> = old.binding_volumes().collect();
-    new.binding_volumes().any(|name| volumes.contains(name))
+    let volumes: BTreeSet<&str> = old.kept_volumes().collect();
+    new.kept_volumes().any(|name| volumes.contains(name))
 }

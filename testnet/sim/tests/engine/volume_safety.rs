@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use starling_engine::{Command, CommandError, EventKind, Reply, Target};
 use starling_sim::sim::{Folder, World};
-use starling_wire::{CopyPolicy, JobId, JobSpec, NodeId, Restart, Time};
+use starling_wire::{CopyPolicy, JobId, JobSpec, NodeId, Restart, Time, Update};
 
 use crate::acted::acted;
 use crate::volume_copies::{running, service, told, world};
@@ -24,7 +24,7 @@ fn job(name: &str, volumes: &[&str]) -> JobSpec {
     spec
 }
 
-/// Waits until a job runs, and says where.
+/// Waits until a job runs, and returns its node.
 fn place(world: &mut World, job: JobId) -> NodeId {
     let runs = world.run_until(60 * SECOND, |world| running(world, job).len() == 1);
     assert!(runs, "it waits for {}", waits(world, job));
@@ -363,4 +363,67 @@ fn an_overdue_copy_is_reported_once_with_its_cause() {
     world.boot(others[0]);
     world.run_for(60 * SECOND);
     assert!(!status(&world).is_overdue && status(&world).error.is_none());
+}
+
+/// The job, constrained to a node by name.
+fn pinned(world: &World, node: NodeId, spec: JobSpec) -> JobSpec {
+    let name = &world.engine(node).unwrap().gossip().my_fixed().name;
+    JobSpec {
+        constraints: vec![format!("name={name}").parse().unwrap()],
+        ..spec
+    }
+}
+
+#[test]
+fn a_home_that_returns_as_the_acting_owner_leaves_the_replacement_running() {
+    for seed in 0..24 {
+        let (mut world, nodes) = world(seed, 3);
+        let drain = |on| Command::Drain { on, deadline: None };
+        for node in &nodes[1..] {
+            ask(&mut world, *node, drain(true)).unwrap();
+        }
+        let (db, home, others) = start(&mut world, job("db", &["db:every=2s,lost_after=3s"]));
+        for node in others {
+            ask(&mut world, node, drain(false)).unwrap();
+        }
+        world.run_for(40 * SECOND);
+        world.kill(home, true);
+        let next = place(&mut world, db);
+        world.run_for(SECOND);
+        let starts = |world: &World| world.starts.values().map(Vec::len).sum::<usize>();
+        let before = starts(&world);
+        world.boot(home);
+        world.run_for(20 * SECOND);
+        assert_eq!(running(&world, db), [next], "seed {seed}");
+        assert_eq!(starts(&world), before, "seed {seed}");
+    }
+}
+
+#[test]
+fn two_versions_never_use_a_volume_at_once_in_an_update_or_a_rollback() {
+    for is_pinned in [false, true] {
+        let (mut world, nodes) = world(1, 3);
+        let mut spec = JobSpec {
+            update: Some(Box::new(Update {
+                watch_ms: 30_000,
+                ..Update::default()
+            })),
+            ..job("db", &["db"])
+        };
+        if is_pinned {
+            spec = pinned(&world, nodes[1], spec);
+        }
+        let (old, ..) = start(&mut world, spec.clone());
+        spec.replaces = Some(old);
+        let new = world.submit(nodes[0], spec).unwrap();
+        let runs_alone = |world: &mut World, job, other| {
+            assert!(world.run_until(60 * SECOND, |world| !running(world, job).is_empty()));
+            assert_eq!(running(world, other), [], "pinned: {is_pinned}");
+        };
+        runs_alone(&mut world, new, old);
+        world.run_for(5 * SECOND);
+        let actor = acted(&world, new).unwrap().actor;
+        ask(&mut world, actor, Command::CancelUpdate(new)).unwrap();
+        runs_alone(&mut world, old, new);
+    }
 }
