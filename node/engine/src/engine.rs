@@ -312,6 +312,11 @@ impl Engine {
         self.host.view()
     }
 
+    /// Whether a task on this node is stopping, or has been removed from service in order to stop.
+    pub fn is_stopping(&self, task: TaskId) -> bool {
+        self.host.is_stopping(task)
+    }
+
     /// The jobs of which this node holds placements.
     pub fn hosted(&self) -> impl Iterator<Item = HostedJob<'_>> {
         self.host.hosted()

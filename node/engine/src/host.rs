@@ -484,6 +484,12 @@ impl Host {
         })
     }
 
+    pub(crate) fn is_stopping(&self, task: TaskId) -> bool {
+        self.held.get(&task).is_some_and(|held| {
+            *held.stage() == Stage::Stopping || self.evacuation.is_withdrawn(task, held.epoch)
+        })
+    }
+
     /// Holds a placement, with its reservation unless it is over.
     fn hold(&mut self, task: TaskId, held: Held) {
         invariant!(

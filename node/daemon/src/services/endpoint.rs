@@ -101,7 +101,7 @@ pub(crate) struct Wanted {
     pub(crate) service: Service,
     /// Only this task of it.
     pub(crate) index: Option<u32>,
-    /// Prefers tasks on this node to less busy ones elsewhere, and accepts a starting one if no task is ready.
+    /// Prefers tasks on this node to less busy ones elsewhere, and accepts an unready one if no task is ready.
     pub(crate) local_first: bool,
 }
 

@@ -35,7 +35,7 @@ type Door = (Transport, u16);
 pub(super) struct Ready {
     pub(super) told: Told,
     /// The containers that other nodes do not learn of, because they are not ready or have no port. Their names resolve on
-    /// this node. Only those that are still starting have ports.
+    /// this node. Those that are stopping have no ports.
     pub(super) unready: Vec<Endpoint>,
     /// How the ports of each of its tasks are reached.
     ways: BTreeMap<Key, BTreeMap<Door, Port>>,
@@ -158,9 +158,8 @@ impl Here {
             if is_ready && !scan.was_ready {
                 *scan = Scan::new(now, true);
             }
-            // A task that is stopping, or is no longer ready, gets no connections.
-            let is_starting = runs && !scan.was_ready;
-            if let Some(proxied) = apart.filter(|_| is_ready || is_starting) {
+            scan.was_ready = is_ready;
+            if let Some(proxied) = apart.filter(|_| runs) {
                 if scan.due <= now {
                     scan.record(now, self.ports_of(key).await);
                 }
@@ -170,7 +169,7 @@ impl Here {
                     ways_in.entry(*door).or_insert_with(way);
                 }
             }
-            ways_in.retain(|door, _| is_ready || (is_starting && scan.found.contains(door)));
+            ways_in.retain(|door, _| is_ready || (runs && scan.found.contains(door)));
             let ports = |transport| {
                 let doors = ways_in.keys().filter(move |door| door.0 == transport);
                 doors.map(|door| door.1).collect()
@@ -322,6 +321,7 @@ struct Running {
     ways_in: BTreeMap<Door, Port>,
     /// At which ports it expects the PROXY protocol, if it has a network of its own, in which it may listen at more.
     apart: Option<Vec<u16>>,
+    /// False before it has started, and while it stops.
     runs: bool,
     is_ready: bool,
 }
@@ -362,7 +362,7 @@ fn look(engine: &Engine) -> (Vec<Running>, Vec<Key>) {
             apart: runtime
                 .filter(|runtime| !runtime.host_network)
                 .map(|_| spec.proxy_protocol.clone()),
-            runs: held.runs,
+            runs: held.runs && !engine.is_stopping(held.task),
             is_ready: held.ready,
         })
     });
