@@ -282,7 +282,8 @@ impl Drop for Logs {
         if !std::thread::panicking() {
             return;
         }
-        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        for entry in entries.filter(|entry| entry.path().is_dir()) {
             let log = fs::read_to_string(entry.path().join("daemon.log")).unwrap_or_default();
             let lines: Vec<_> = log.lines().collect();
             let mut text = format!("--- the end of the log of {}\n", entry.path().display());

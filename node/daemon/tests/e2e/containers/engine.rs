@@ -157,10 +157,16 @@ pub(super) fn image_folder(image: &str, arch: &str) -> Result<tempfile::TempDir,
         // Some names are there twice.
         let _ = std::os::unix::fs::symlink("busybox", bin.join(applet));
     }
+    // The image's ID depends on its name and on nothing else, so that separate engines have the same image.
+    std::fs::write(tree.join(".image"), image).map_err(problem)?;
     let layer = folder.path().join("layer.tar");
     let layer = layer.to_str().ok_or("a path that is no text")?;
     let tree = tree.to_str().ok_or("a path that is no text")?;
-    run("tar", &["-cf", layer, "-C", tree, "."])?;
+    let reproducible = ["--sort=name", "--mtime=@0"];
+    run(
+        "tar",
+        &[&reproducible[..], &["-cf", layer, "-C", tree, "."]].concat(),
+    )?;
     let digest = run("sha256sum", &[layer])?;
     let digest = digest.split_whitespace().next().unwrap_or_default();
     let config = json!({
