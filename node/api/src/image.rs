@@ -13,7 +13,7 @@ pub struct ImageIdView {
     pub id: String,
     /// Hash of the layers and the configuration. It is the same in engines that give the image different IDs.
     pub fingerprint: String,
-    /// `NAME@sha256:DIGEST` in a registry; left out if no registry is known to have the image.
+    /// `NAME@sha256:DIGEST` in a registry; omitted if no registry is known to have the image.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub repo_digest: String,
     /// ID of the node on which the name was resolved.

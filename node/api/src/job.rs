@@ -138,7 +138,7 @@ pub struct JobDetail {
     pub summary: JobSummary,
     /// What was asked for.
     pub spec: JobRequest,
-    /// The images that its containers run, one per CPU architecture; left out if it records none.
+    /// The images that its containers run, one per CPU architecture; omitted if it records none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub image_ids: Vec<ImageIdView>,
     /// The nodes that hold its record, in the order in which they act; `owner` is the one that does.

@@ -20,7 +20,8 @@ pub fn archive(folder: &Path, top: &str, mut to: impl Write) -> Result<(), Conte
         let (path, meta) = (Path::new(top).join(found.path), &found.meta);
         if meta.is_symlink() {
             let target = found.target()?;
-            return to.write_all(&Attributes::of(meta, None)?.header(&path, Member::Symlink(&target))?);
+            return to
+                .write_all(&Attributes::of(meta, None)?.header(&path, Member::Symlink(&target))?);
         }
         let file = found.open()?;
         let attributes = Attributes::of(meta, Some(&file))?;
@@ -62,7 +63,9 @@ pub fn unpack(from: impl Read, into: &Path, owners: bool) -> Result<(), ContentE
         }
         // Innermost first and after their files, because a directory may be read-only.
         directories.sort_by(|a, b| b.path_bytes().cmp(&a.path_bytes()));
-        directories.iter_mut().try_for_each(|entry| unpack_entry(entry, into))
+        directories
+            .iter_mut()
+            .try_for_each(|entry| unpack_entry(entry, into))
     };
     unpack().map_err(|error| ContentError::io("unpack into", into, with_causes(&error)))
 }
@@ -73,7 +76,9 @@ fn unpack_entry(entry: &mut Entry<'_, impl Read>, into: &Path) -> io::Result<()>
     }
     let path = entry.path()?;
     let parts = path.components();
-    let path: PathBuf = parts.filter(|part| matches!(part, Component::Normal(_))).collect();
+    let path: PathBuf = parts
+        .filter(|part| matches!(part, Component::Normal(_)))
+        .collect();
     Xattrs::of_entry(entry)?.apply(&into.join(path))
 }
 

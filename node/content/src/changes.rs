@@ -45,7 +45,8 @@ impl Stamp {
 
     /// Whether the last change was more than `age` before `time`.
     pub(crate) fn is_older(&self, age: Duration, time: SystemTime) -> bool {
-        time.duration_since(self.ctime).is_ok_and(|since| since > age)
+        time.duration_since(self.ctime)
+            .is_ok_and(|since| since > age)
     }
 }
 
@@ -98,7 +99,10 @@ impl Changes {
         if IN_MEMORY.contains(&self.magic) || meta.dev() != self.device {
             return Ok(false);
         }
-        if self.flushed.is_some_and(|at| stamp.is_older(GRANULARITY, at)) {
+        if self
+            .flushed
+            .is_some_and(|at| stamp.is_older(GRANULARITY, at))
+        {
             return Ok(true);
         }
         if !may_flush || !stamp.is_older(GRANULARITY, SystemTime::now()) {

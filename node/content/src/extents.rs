@@ -69,7 +69,10 @@ impl Extents {
 
     /// Number of bytes of data.
     pub(crate) fn bytes(&self) -> u64 {
-        self.ranges.iter().map(|range| range.end - range.start).sum()
+        self.ranges
+            .iter()
+            .map(|range| range.end - range.start)
+            .sum()
     }
 
     /// The ranges, grouped by window. Windows without data are omitted.

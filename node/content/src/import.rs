@@ -71,7 +71,11 @@ impl Import {
     /// Ends the current chunk.
     pub(crate) fn cut(&mut self) -> Result<(), ContentError> {
         let rest = std::mem::take(&mut self.cutter.buffer);
-        if rest.is_empty() { Ok(()) } else { self.keep(&rest) }
+        if rest.is_empty() {
+            Ok(())
+        } else {
+            self.keep(&rest)
+        }
     }
 
     /// Appends bytes as one chunk. They take room in the store only if it does not have that chunk.
@@ -92,7 +96,11 @@ impl Import {
             let zeros = self.chunks[self.chunks.len() - 1];
             (1..whole).try_for_each(|_| self.append(zeros))?;
         }
-        if rest == 0 { Ok(()) } else { self.keep(&vec![0; rest]) }
+        if rest == 0 {
+            Ok(())
+        } else {
+            self.keep(&vec![0; rest])
+        }
     }
 
     /// Appends a chunk by reference.

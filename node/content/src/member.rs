@@ -197,9 +197,9 @@ impl Xattrs {
     /// Sets the attributes. Those that the file system or this user cannot set are skipped: the data matters more.
     pub(crate) fn apply(&self, path: &Path) -> io::Result<()> {
         for (name, value) in &self.0 {
-            match lsetxattr(path, name.as_str(), value, XattrFlags::empty()) {
-                Err(error @ (Errno::IO | Errno::DQUOT)) => return Err(error.into()),
-                _ => {}
+            let set = lsetxattr(path, name.as_str(), value, XattrFlags::empty());
+            if let Err(error @ (Errno::IO | Errno::DQUOT)) = set {
+                return Err(error.into());
             }
         }
         Ok(())

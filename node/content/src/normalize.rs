@@ -165,7 +165,7 @@ impl<W: Write> Rewriter<'_, W> {
         let attributes = attributes(entry)?;
         let is_top = kind.is_dir() && path == self.top;
         self.prefix
-            .get_or_insert(if is_top { self.top } else { Path::new("") });
+            .get_or_insert_with(|| if is_top { self.top } else { Path::new("") });
         let path = self.rebase(path)?;
         if self.members.is_empty() && path != self.top {
             let top = Attributes {

@@ -177,7 +177,11 @@ impl Snapshot {
         let after = file.map(|file| file.metadata()).transpose()?;
         let is_disturbed = after.is_some_and(|after| Stamp::of(&after) != stamp)
             || (start < stamp.ctime && stamp.ctime <= SystemTime::now());
-        Ok(if is_disturbed { Pass::Disturbed } else { Pass::Updated })
+        Ok(if is_disturbed {
+            Pass::Disturbed
+        } else {
+            Pass::Updated
+        })
     }
 
     /// Writes the state of the last pass to the store, as a tar archive of a directory named `top`.

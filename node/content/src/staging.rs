@@ -108,7 +108,8 @@ impl Staging {
         if len < WORTH_A_CUT {
             let extents = Extents::dense(len);
             let offset = self.spooled;
-            self.spool.write_all_at(&read_window(file, &extents.ranges)?, offset)?;
+            self.spool
+                .write_all_at(&read_window(file, &extents.ranges)?, offset)?;
             self.spooled += len;
             let place = Place::Spool(offset);
             return Ok(Staged { extents, place });
@@ -230,7 +231,12 @@ fn update(copy: &File, file: &File, extents: &Extents, cancelled: &AtomicBool) -
     })
 }
 
-fn patch(copy: &File, file: &File, ranges: &[Range<u64>], cancelled: &AtomicBool) -> io::Result<()> {
+fn patch(
+    copy: &File,
+    file: &File,
+    ranges: &[Range<u64>],
+    cancelled: &AtomicBool,
+) -> io::Result<()> {
     let (mut new, mut old) = (vec![0; COMPARED], vec![0; COMPARED]);
     for range in ranges {
         check(cancelled)?;

@@ -360,7 +360,12 @@ impl Store {
     pub(crate) fn temporary_file(&self) -> io::Result<File> {
         let path = self.shared.part_path();
         let mut options = File::options();
-        let file = options.read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        let file = options
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)?;
         fs::remove_file(path).map(|()| file)
     }
 

@@ -144,7 +144,7 @@ impl LocalVolume {
     pub(crate) fn fault(&self) -> Option<Fault> {
         self.record.term?;
         let checked = self.checks.iter().find_map(|checks| checks.fault);
-        checked.or(self.record.invalid.then_some(Fault::Incomplete))
+        checked.or_else(|| self.record.invalid.then_some(Fault::Incomplete))
     }
 
     /// Takes the result of a check that began at `begun`.

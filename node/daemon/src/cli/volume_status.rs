@@ -157,7 +157,7 @@ fn detail(volume: &VolumeDetail, status: &VolumeStatus, now_ms: u64) -> String {
     let copy = |copy: &VolumeCopyView| {
         let away = match copy.node_state {
             Some(NodeState::Alive | NodeState::Suspect) => "",
-            _ => ", out of sight",
+            _ => ", unreachable",
         };
         let (size, age) = (
             units::bytes(copy.size),
@@ -213,7 +213,7 @@ const fn home_state(node: Option<NodeState>) -> (Tone, &'static str) {
     match node {
         Some(NodeState::Alive) => (Tone::Plain, "there"),
         Some(NodeState::Left) => (Tone::Bad, "has left the cluster"),
-        _ => (Tone::Bad, "out of sight"),
+        _ => (Tone::Bad, "unreachable"),
     }
 }
 
@@ -299,7 +299,7 @@ mod tests {
             "attic (there)",
             ".0 (web)",
             "copies   1 of 2, overdue",
-            "copy     on attic, out of sight: 4KiB, 2m",
+            "copy     on attic, unreachable: 4KiB, 2m",
             "older    on attic",
             "error    the cache is full",
             "leftover web-data.before-3 on attic",
@@ -328,7 +328,7 @@ mod tests {
         ] {
             assert!(lines[1].contains(part), "{part}: {table}");
         }
-        assert!(lines[2].contains("out of sight"), "{table}");
+        assert!(lines[2].contains("unreachable"), "{table}");
     }
 
     #[test]

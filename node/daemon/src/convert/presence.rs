@@ -79,7 +79,7 @@ pub(super) fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> 
         Some(volume) => {
             let away = span(away);
             return Some(format!(
-                "{name}, which has its volume {volume} and is out of sight for {away}"
+                "{name}, which has its volume {volume} and is unreachable for {away}"
             ));
         }
         None if limit > away => format!("the task is rescheduled after {}", span(limit)),

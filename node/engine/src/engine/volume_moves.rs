@@ -101,7 +101,7 @@ impl Engine {
         let mut homes = spec.binding_volumes().filter_map(|n| self.volumes.home(n));
         let best = holders.iter().filter(|(node, _)| can_take(node));
         let best = best.max_by_key(|(node, rank)| (**rank, **node));
-        homes.find(can_take).or(best.map(|(node, _)| *node))
+        homes.find(can_take).or_else(|| best.map(|(node, _)| *node))
     }
 
     fn is_v7(&self, node: &NodeId) -> bool {

@@ -190,7 +190,7 @@ impl Owner {
         for run in runs {
             match self.admit(&run.of, remote, ctx) {
                 Ok(()) => {
-                    first.get_or_insert(run_id(&run.of));
+                    first.get_or_insert_with(|| run_id(&run.of));
                     self.start_run(run, ctx);
                 }
                 Err(reason) => {

@@ -188,10 +188,10 @@ impl Owner {
                         format!("{name}, which has its volume {volume} and has left the cluster")
                     }
                     Some((_, since)) => format!(
-                        "{name}, which has its volume {volume} and is out of sight for {}",
+                        "{name}, which has its volume {volume} and is unreachable for {}",
                         for_so_long(since, ctx.now)
                     ),
-                    None => format!("{name}, which has its volume {volume} and is out of sight"),
+                    None => format!("{name}, which has its volume {volume} and is unreachable"),
                 }
             }
         }

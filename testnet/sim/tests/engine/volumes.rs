@@ -117,7 +117,7 @@ fn a_home_is_remembered_by_those_who_were_restarted_while_it_was_away() {
         assert!(running(&world, reader).is_empty(), "seed {seed}");
         let text = waits(&world, reader);
         assert!(
-            text.contains("which has its volume db and is out of sight"),
+            text.contains("which has its volume db and is unreachable"),
             "{text}"
         );
         world.boot(home);

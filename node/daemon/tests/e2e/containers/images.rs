@@ -35,7 +35,7 @@ async fn prints(world: &World, expected: &[&str]) {
         }
         (lines == expected)
             .then_some(())
-            .ok_or(format!("{lines:?}"))
+            .ok_or_else(|| format!("{lines:?}"))
     })
     .await;
 }

@@ -156,7 +156,7 @@ async fn a_service_waits_for_the_node_that_has_its_volume() {
     // Another task that uses it waits as well, and says for whom.
     world.client(one).submit(&reader).await.unwrap();
     let expected = format!(
-        "{}, which has its volume {name} and is out of sight",
+        "{}, which has its volume {name} and is unreachable",
         home.name
     );
     until("it says what it waits for", SOON, async || {
