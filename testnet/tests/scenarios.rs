@@ -39,7 +39,7 @@ fn an_example_runs_writes_its_report_and_is_the_same_run_in_every_build() {
     let shown = text(&ran.stdout);
     // Whoever changes the engine, the scenario or the simulator changes this line on purpose.
     assert!(
-        shown.contains("starling, seed 1: 9656 events, digest 754f9084443b90f5"),
+        shown.contains("starling, seed 1: 9656 events, digest cf7ee9d0b6fa72b9"),
         "{shown}"
     );
     assert!(shown.contains("starling:-live,-bounce"));

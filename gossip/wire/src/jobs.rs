@@ -63,10 +63,10 @@ pub struct Report {
     #[serde(rename = "p")]
     pub phase: Phase,
     /// How long it has run so far, in milliseconds, by its host's clock; 0 where it does not run.
-    #[serde(rename = "a", default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "a", default, skip_serializing_if = "is_default")]
     pub age_ms: u64,
     /// What its token file says, if that is not its epoch; else 0.
-    #[serde(rename = "k", default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "k", default, skip_serializing_if = "is_default")]
     pub token: Epoch,
     /// What it told of its progress, if it did.
     #[serde(rename = "w", default, skip_serializing_if = "Option::is_none")]
@@ -103,10 +103,10 @@ pub struct Progress {
     #[serde(rename = "d")]
     pub done: u64,
     /// Lines that were ignored, because they held no such number.
-    #[serde(rename = "i", default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "i", default, skip_serializing_if = "is_default")]
     pub ignored: u64,
     /// How many thousandths of a unit it did per second when that was measured last; 0 before.
-    #[serde(rename = "r", default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "r", default, skip_serializing_if = "is_default")]
     pub rate: u64,
 }
 
@@ -138,29 +138,8 @@ impl Report {
     }
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref)] // serde hands it over by reference.
-const fn is_zero(value: &u64) -> bool {
-    *value == 0
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref)] // serde hands it over by reference.
-const fn no_class(class: &ClassId) -> bool {
-    class.0 == 0
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref)] // serde hands it over by reference.
-const fn no_promise(most: &u32) -> bool {
-    *most == 0
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref)] // serde hands it over by reference.
-const fn no_port(port: &u16) -> bool {
-    *port == 0
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref)] // serde hands it over by reference.
-const fn no_count(tasks: &u32) -> bool {
-    *tasks == 0
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// What room is asked for.
@@ -262,10 +241,10 @@ pub enum JobMessage {
         #[serde(rename = "n")]
         need: Resources,
         /// Its class; 0 is unknown.
-        #[serde(rename = "c", default, skip_serializing_if = "no_class")]
+        #[serde(rename = "c", default, skip_serializing_if = "is_default")]
         class: ClassId,
         /// [`JobSpec::max_slowdown`].
-        #[serde(rename = "m", default, skip_serializing_if = "no_promise")]
+        #[serde(rename = "m", default, skip_serializing_if = "is_default")]
         max_slowdown: u32,
         /// The node's ports that each task takes.
         #[serde(rename = "o", default, skip_serializing_if = "Vec::is_empty")]
@@ -284,7 +263,7 @@ pub enum JobMessage {
         #[serde(rename = "l")]
         load: NodeLoad,
         /// A port that is asked for and taken there, if that is why there is no room; else 0.
-        #[serde(rename = "o", default, skip_serializing_if = "no_port")]
+        #[serde(rename = "o", default, skip_serializing_if = "is_default")]
         taken: u16,
     },
     /// Run these tasks.
@@ -341,16 +320,16 @@ pub enum JobMessage {
         #[serde(rename = "n")]
         need: Resources,
         /// Its class; 0 is unknown.
-        #[serde(rename = "c", default, skip_serializing_if = "no_class")]
+        #[serde(rename = "c", default, skip_serializing_if = "is_default")]
         class: ClassId,
         /// [`JobSpec::max_slowdown`].
-        #[serde(rename = "m", default, skip_serializing_if = "no_promise")]
+        #[serde(rename = "m", default, skip_serializing_if = "is_default")]
         max_slowdown: u32,
         /// The node's ports that each task takes.
         #[serde(rename = "o", default, skip_serializing_if = "Vec::is_empty")]
         ports: Vec<Port>,
         /// How many wait; 0 if that is not told.
-        #[serde(rename = "t", default, skip_serializing_if = "no_count")]
+        #[serde(rename = "t", default, skip_serializing_if = "is_default")]
         tasks: u32,
     },
     /// I need no room any more: offer it to the next, or let me leave the line.
@@ -459,10 +438,10 @@ pub enum JobMessage {
         #[serde(rename = "n")]
         need: Resources,
         /// Its class; 0 is unknown.
-        #[serde(rename = "c", default, skip_serializing_if = "no_class")]
+        #[serde(rename = "c", default, skip_serializing_if = "is_default")]
         class: ClassId,
         /// [`JobSpec::max_slowdown`].
-        #[serde(rename = "m", default, skip_serializing_if = "no_promise")]
+        #[serde(rename = "m", default, skip_serializing_if = "is_default")]
         max_slowdown: u32,
         /// Conditions on the node.
         #[serde(rename = "k", default, skip_serializing_if = "Vec::is_empty")]

@@ -199,7 +199,7 @@ pub struct VolumeCheck {
     pub volume: String,
     /// Whether this is about the container engine's volume, or the folder for processes.
     pub in_engine: bool,
-    /// What is there; none if the volume does not exist. An error if that cannot be determined.
+    /// The content on disk; none if the volume does not exist. An error if that cannot be determined.
     pub found: Result<Option<VolumeContent>, String>,
 }
 

@@ -23,7 +23,7 @@ use starling_wire::{JobId, JobSpec, TaskId};
 
 use crate::convert::request::MAX_NAME;
 
-/// What [`Backend::change_volume`] does. The answer is the volume's home afterwards, if it has one.
+/// An operation of [`Backend::change_volume`]. The answer is the volume's home afterwards, if it has one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum VolumeChange {

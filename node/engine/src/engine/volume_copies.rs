@@ -1,4 +1,4 @@
-//! The home copies each group of volumes: periodically while tasks run, and once more after the last one has ended.
+//! The home copies each group of volumes: periodically while tasks run, and again after the last one has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -153,12 +153,8 @@ impl Owner {
             self.take_same_term(from, &copy, ctx);
             Answer::Taken
         };
-        let answer = if self.merge_completion(from, &copy, ctx) | self.refute_rollback(from, &copy)
-        {
-            Answer::Owing
-        } else {
-            answer
-        };
+        let is_owing = self.merge_completion(from, &copy, ctx) | self.refute_rollback(from, &copy);
+        let answer = if is_owing { Answer::Owing } else { answer };
         self.merge(from, copy, ctx);
         self.forget_foreign(id, ctx);
         answer

@@ -89,7 +89,7 @@ struct Shared {
     runtime: Handle,
     turn: Mutex<()>,
     state: watch::Sender<State>,
-    /// Tasks that were told to stop, until their end is acknowledged.
+    /// Tasks that are stopping, until their end is acknowledged.
     stopping: watch::Sender<BTreeSet<Key>>,
 }
 

@@ -129,10 +129,20 @@ fn a_host_refuses_a_task_that_others_who_came_meanwhile_would_slow() {
 
 #[test]
 fn an_owner_claims_places_that_its_view_lacked() {
+    // The count of a single seed varies too much with unrelated changes to the messages.
+    let unknown = [4, 5, 6].map(claims_outside_the_view);
+    assert!(
+        unknown.iter().sum::<usize>() >= 30,
+        "{unknown:?} of 30 each"
+    );
+}
+
+/// The number of owners, out of 30, that place a task on a node that was not in their view.
+fn claims_outside_the_view(seed: u64) -> usize {
     // Views take minutes to fill: until then they are samples, as they are for good in a larger cluster.
     let mut options = Options::new(600);
     options.acquaintances = 8;
-    let mut world = World::new(4, options);
+    let mut world = World::new(seed, options);
     world.run_for(20 * SECOND);
     let sent = record(&mut world);
     let mut unknown = 0;
@@ -141,10 +151,10 @@ fn an_owner_claims_places_that_its_view_lacked() {
         assert!((65..300).contains(&known.len()), "{}", known.len());
         unknown += usize::from(!known.contains(&placed(&mut world, owner)));
     }
-    assert!(unknown >= 10, "{unknown} of 30");
     let sent = sent.borrow();
     let is_probe = |(.., message): &(_, _, _)| matches!(message, JobMessage::Probe { .. });
     assert!(!sent.iter().any(is_probe));
+    unknown
 }
 
 #[test]

@@ -189,7 +189,7 @@ impl Owner {
         }
     }
 
-    /// Whether a third job has taken the place of `before`, or of a version before that, out of sight of this one's owners.
+    /// Whether a third job has replaced `before`, or an earlier version, without the knowledge of this job's owners.
     /// Of two that are complete the later one stays.
     pub(super) fn is_passed(&self, before: JobId, id: JobId) -> bool {
         let Some(job) = self.jobs.get(&id) else {
@@ -207,7 +207,7 @@ impl Owner {
         complete.any(|other| lineage.yields_to(&Lineage::of(other, &self.jobs)))
     }
 
-    /// Another owner has said how far an update is. If it is complete, versions on other branches may have to yield. Records
+    /// Another owner has reported the progress of an update. If it is complete, versions on other branches may have to yield. Records
     /// come in any order, so this one may also be what shows that two others are related.
     pub(in crate::owner) fn heard_of_update(&mut self, id: JobId, ctx: &Ctx<'_>) {
         let Some(job) = self.jobs.get(&id).filter(|job| job.update.complete) else {
