@@ -117,8 +117,8 @@ impl Plan {
     }
 }
 
-/// What the hidden subcommand does, given the arguments after it: become the task's program, or
-/// tell the runner why not and exit with 127; or be the runner's watchdog, or the guard of a freeze.
+/// Runs the hidden subcommand with the arguments after it. It may become the task's program, or
+/// report the failure to the runner and exit with 127; or be the runner's watchdog, or the guard of a freeze.
 /// Call it before any thread is started.
 pub fn enter_main(args: impl IntoIterator<Item = OsString>) -> ! {
     let mut args = args.into_iter().peekable();

@@ -26,7 +26,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// Print a task's output, or that of all of a job's tasks
 ///
 /// Standard output and standard error of one task go to those of this command. With several tasks
-/// each line begins with the task's index. What is no longer kept is told on standard error. For a
+/// each line begins with the task's index. Discarded output is reported on standard error. For a
 /// scheduled job this prints its last run.
 #[derive(Args, Debug)]
 pub(super) struct LogsArgs {

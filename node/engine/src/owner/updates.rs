@@ -215,7 +215,7 @@ impl Owner {
             all_know && copies as usize >= job.owners.len()
         };
         if enough {
-            // One that is over by now needs no stop.
+            // A job that has already finished needs no stop.
             let _ = self.stop_alone(Target::Job(id), ctx);
         }
     }
@@ -371,7 +371,7 @@ impl Owner {
             .get(&id)
             .is_some_and(|job| self.is_on_half_of_owners(job, ctx))
         {
-            // One that is over by now needs no stop.
+            // A job that has already finished needs no stop.
             let _ = self.stop_alone(Target::Job(before), ctx);
         }
     }

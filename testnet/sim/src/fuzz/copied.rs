@@ -1,6 +1,6 @@
-//! A service whose volume is copied, in all weathers: it never runs beside its data, a copy takes the place of a home only
-//! when that was away for as long as its job says, and in the end one home counts. Its second volume always has
-//! data of the same moment, also after the home has lost one of the two.
+//! A service with two copied volumes under faults. It runs only on the node that has its data, a copy replaces a home only
+//! after `lost_after`, and one home remains in the end. Both volumes always hold data from the same point in time, also
+//! after the home has lost one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -54,7 +54,7 @@ fn a_name_means_the_newest_job_that_is_not_over() {
         let error = choose(&jobs, none).unwrap_err();
         assert_eq!(error.code, codes::NOT_FOUND, "{none}");
     }
-    // What is over does not stand in the way of what runs, but another project's does.
+    // A finished job does not conflict with a running one, but another project's job does.
     jobs.push(job(7, 60, "shop", "web", live));
     assert_eq!(choose(&jobs, "web"), Ok(JobId(7)));
     jobs.push(job(8, 70, "home", "web", live));

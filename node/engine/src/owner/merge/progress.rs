@@ -86,7 +86,7 @@ impl Owner {
     }
 
     /// The sender has given up an update that is complete here. It has to hear that before it stops the job, since the
-    /// earlier one is stopped too. Says whether that is so.
+    /// earlier one is stopped too. Returns whether the sender needs that reply.
     pub(super) fn refute_rollback(&mut self, from: NodeId, copy: &JobCopy) -> bool {
         let job = self.jobs.get(&copy.job);
         let is_complete = job.is_some_and(|job| job.update.complete);
