@@ -32,7 +32,7 @@ const ARROWS: [(&str, &str); 27] = [
     ("node/http", "api content request spec types"),
     ("node/fixtures", "api content http spec types"),
     ("node/core", "api engine exec gossip net placement request store units wire"),
-    ("node/services", "api core engine exec gossip net wire"),
+    ("node/services", "api core engine exec gossip net placement wire"),
     ("node/ingress", "api core engine gossip net services wire"),
     ("node/server", "api content core engine exec gossip http ingress net placement probe request services spec store wire"),
     ("node/daemon", "api cli content core engine exec fleet gossip http ingress jobfile net placement probe server services spec store wire"),

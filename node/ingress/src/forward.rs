@@ -13,7 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 use tokio::time::timeout;
 
 use crate::head::{self, ClientInfo};
-use crate::site::Site;
+use crate::reply::Reply;
+use crate::site::{Route, Site};
 use crate::timeout_body::IdleTimeoutBody;
 
 /// Maximum time until a task's response begins.
@@ -23,7 +24,7 @@ const MAX_ATTEMPTS: usize = 3;
 /// Timeout for both sides to complete a protocol upgrade.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends a request to a task and returns its response, or an error status for the client. `hold` is retained for the
+/// Sends a request to a task and returns its response, or a reply of the ingress. `hold` is retained for the
 /// lifetime of an upgraded connection.
 pub(crate) async fn forward<S: Site>(
     site: &S,
@@ -31,36 +32,48 @@ pub(crate) async fn forward<S: Site>(
     host: &str,
     client: ClientInfo,
     hold: impl Send + 'static,
-) -> Result<Response<Body>, StatusCode> {
+) -> Result<Response<Body>, Reply> {
     let near = head::upgrades(request.headers()).then(|| upgrade::on(&mut request));
     let (mut parts, body) = request.into_parts();
     let name = head::plain_host(host).ok_or(StatusCode::BAD_REQUEST)?;
-    let path = parts.uri.path().to_owned();
+    let uri = parts.uri.clone();
     head::for_task(&mut parts, host, client);
     // Only safe methods without a body are retried.
     let is_safe = matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS);
-    let mut tries = if is_safe && body.is_end_stream() {
-        MAX_ATTEMPTS
-    } else {
-        1
+    let is_safe = is_safe && body.is_end_stream();
+    let mut tries = if is_safe { MAX_ATTEMPTS } else { 1 };
+    let route = Route {
+        host: &name,
+        path: uri.path(),
+        safe_target: uri
+            .path_and_query()
+            .filter(|_| is_safe)
+            .map(|it| it.as_str()),
     };
     let mut body = Some(body);
     let mut response = loop {
         tries -= 1;
-        let stream = site.connect(&name, &path, client.caller).await?;
+        let (stream, pending) = site.connect(route, client.caller).await?;
         let body = match body.take().filter(|body| !body.is_end_stream()) {
             Some(body) => Body::new(IdleTimeoutBody::new(body)),
             None => Body::empty(),
         };
-        match timeout(RESPONSE_TIMEOUT, send(stream, parts.clone(), body)).await {
+        let sent = timeout(RESPONSE_TIMEOUT, send(stream, parts.clone(), body)).await;
+        if let Some(pending) = pending {
+            // An overloaded server may refuse requests quickly. Its other errors say nothing about its capacity.
+            let is_served =
+                matches!(&sent, Ok(Ok(it)) if it.status() != StatusCode::SERVICE_UNAVAILABLE);
+            pending.finish(!is_served);
+        }
+        match sent {
             Ok(Ok(response)) => break response,
             Ok(Err(error)) => {
                 tracing::debug!(host = name, %error, "the connection to a task failed before its response");
                 if tries == 0 {
-                    return Err(StatusCode::BAD_GATEWAY);
+                    return Err(StatusCode::BAD_GATEWAY.into());
                 }
             }
-            Err(_) => return Err(StatusCode::GATEWAY_TIMEOUT),
+            Err(_) => return Err(StatusCode::GATEWAY_TIMEOUT.into()),
         }
     };
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
@@ -70,7 +83,7 @@ pub(crate) async fn forward<S: Site>(
             tokio::spawn(relay_upgraded(near, far, hold));
         }
         // The client did not request an upgrade.
-        None if is_upgrade => return Err(StatusCode::BAD_GATEWAY),
+        None if is_upgrade => return Err(StatusCode::BAD_GATEWAY.into()),
         None => {}
     }
     let mut response = response.map(Body::new);

@@ -107,13 +107,12 @@ impl CertificateManager {
 
     /// The hosts that were published recently.
     fn hosts(&self) -> BTreeSet<String> {
-        let places = self
-            .local
-            .services
-            .endpoints(|task| !task.publish.is_empty());
-        let names = places
-            .into_iter()
-            .flat_map(|located| located.endpoint.publish);
+        let services = &self.local.services;
+        let ready = services.endpoints(|task| !task.publish.is_empty());
+        let ready = ready.into_iter().map(|located| located.endpoint);
+        let sleepers = services.sleepers(|_| true).into_iter();
+        let all = ready.chain(sleepers.map(|sleeper| sleeper.endpoint));
+        let names = all.flat_map(|endpoint| endpoint.publish);
         self.ingress.names().see(Instant::now(), names)
     }
 

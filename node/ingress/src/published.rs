@@ -7,18 +7,19 @@ use std::time::Duration;
 use axum::body::Body;
 use hyper::{Response, StatusCode};
 use starling_core::caller::Caller;
-use starling_services::{Connection, LocatedEndpoint};
+use starling_services::{
+    Connection, Endpoint, LocatedEndpoint, PendingRequest, Sleeper, Wait, WaitError,
+};
 use starling_wire::Publish;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::local::LocalNode;
-use crate::site::Site;
+use crate::reply::Reply;
+use crate::site::{Route, Site};
 use crate::{Ingress, reply};
 
 /// Maximum time that a request waits for a ready task, for example while one is rescheduled.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval between attempts during that wait.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for which a name is remembered after its last ready task.
 const NAME_TTL: Duration = Duration::from_secs(3_600);
 /// Maximum number of remembered names.
@@ -74,21 +75,30 @@ pub(crate) struct Published {
 }
 
 impl Published {
-    /// The ready tasks that can serve a request, each with its port.
-    fn tasks(&self, host: &str, path: &str) -> Vec<(LocatedEndpoint, u16)> {
-        let is_mine = |publish: &[Publish]| best_match(publish, host, path).is_some();
-        let places = self.local.services.endpoints(|task| is_mine(&task.publish));
-        let mine = places.into_iter().filter_map(|located| {
-            let name = best_match(&located.endpoint.publish, host, path)?;
-            let (length, port) = (name.path.len(), name.port);
-            Some((length, (located, port)))
+    /// The ready tasks that can serve a request, each with its port, and the services with `sleep_after` that could.
+    fn targets(&self, route: Route<'_>) -> (Vec<(LocatedEndpoint, u16)>, Vec<Sleeper>) {
+        let services = &self.local.services;
+        let name = |task: &Endpoint| {
+            let name = best_match(&task.publish, route.host, route.path)?;
+            Some((name.path.len(), name.port))
+        };
+        let length = |task: &Endpoint| name(task).map(|(length, _)| length);
+        let tasks = services.endpoints(|task| name(task).is_some());
+        let mut sleepers = services.sleepers(|it| name(&it.endpoint).is_some());
+        let all = tasks.iter().map(|it| &it.endpoint);
+        let all = all.chain(sleepers.iter().map(|it| &it.endpoint));
+        let best = all.max_by_key(|task| length(task));
+        let best = best.and_then(|task| best_match(&task.publish, route.host, route.path));
+        if let Some(best) = best {
+            self.ingress.names().note(Instant::now(), best.clone());
+        }
+        let longest = best.map(|name| name.path.len());
+        sleepers.retain(|it| length(&it.endpoint) == longest);
+        let tasks = tasks.into_iter().filter_map(|located| {
+            let (length, port) = name(&located.endpoint)?;
+            (Some(length) == longest).then_some((located, port))
         });
-        let mine: Vec<_> = mine.collect();
-        let longest = mine.iter().map(|(length, _)| *length).max();
-        let mine = mine
-            .into_iter()
-            .filter(|(length, _)| Some(*length) == longest);
-        mine.map(|(_, task)| task).collect()
+        (tasks.collect(), sleepers)
     }
 }
 
@@ -97,35 +107,47 @@ impl Site for Published {
 
     async fn connect(
         &self,
-        host: &str,
-        path: &str,
+        route: Route<'_>,
         caller: Caller,
-    ) -> Result<Connection, StatusCode> {
-        let until = Instant::now() + READY_TIMEOUT;
+    ) -> Result<(Connection, Option<PendingRequest>), Reply> {
+        let (services, host) = (&self.local.services, route.host);
+        // A node that has just started does not know the names yet.
+        services.settle().await;
+        let mut wait = Wait::new(services, READY_TIMEOUT);
         loop {
-            let tasks = self.tasks(host, path);
-            if let Some((located, _)) = tasks.first()
-                && let Some(name) = best_match(&located.endpoint.publish, host, path)
-            {
-                self.ingress.names().note(Instant::now(), name.clone());
-            }
-            let problem = match tasks.is_empty() {
-                true if !self.ingress.names().cover(host, path) => {
-                    return Err(StatusCode::NOT_FOUND);
-                }
-                true => StatusCode::SERVICE_UNAVAILABLE,
-                false => match self.local.services.connect_client(tasks, caller).await {
-                    Ok(connection) => return Ok(connection),
+            let (tasks, mut sleepers) = self.targets(route);
+            let is_health_path = |task: &Endpoint| {
+                let target = route.safe_target;
+                target.is_some_and(|target| task.is_health_path(target))
+            };
+            let is_health_check = sleepers.iter().any(|it| is_health_path(&it.endpoint));
+            let had_tasks = !tasks.is_empty();
+            if had_tasks {
+                match services
+                    .connect_client(tasks, caller, is_health_check)
+                    .await
+                {
+                    Ok(connected) => return Ok(connected),
                     Err(error) => {
                         tracing::debug!(host, %error, "cannot connect to a published service");
-                        StatusCode::BAD_GATEWAY
                     }
-                },
-            };
-            if Instant::now() > until {
-                return Err(problem);
+                }
+            } else if sleepers.is_empty() && !self.ingress.names().cover(host, route.path) {
+                return Err(StatusCode::NOT_FOUND.into());
             }
-            sleep(POLL_INTERVAL).await;
+            if is_health_check {
+                if sleepers.iter().any(|sleeper| sleeper.is_asleep) {
+                    return Err(Reply::Asleep);
+                }
+                sleepers.clear();
+            }
+            let waited = wait.next(&sleepers, had_tasks).await;
+            waited.map_err(|error| match error {
+                WaitError::NotReady if had_tasks => StatusCode::BAD_GATEWAY.into(),
+                WaitError::NotReady => StatusCode::SERVICE_UNAVAILABLE.into(),
+                WaitError::NotWoken => Reply::NotWoken,
+                WaitError::QueueFull => Reply::QueueFull,
+            })?;
         }
     }
 
@@ -177,7 +199,7 @@ mod tests {
         let late = begin + NAME_TTL;
         assert!(
             known
-                .see(late - POLL_INTERVAL, names(&["c.d=1"]).into_iter())
+                .see(late - READY_TIMEOUT, names(&["c.d=1"]).into_iter())
                 .len()
                 == 2
         );

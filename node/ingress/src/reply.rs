@@ -7,6 +7,40 @@ use hyper::{Response, StatusCode};
 /// The value of `Retry-After`, in seconds.
 const RETRY_AFTER_SECS: HeaderValue = HeaderValue::from_static("5");
 
+/// A response in place of a task's.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reply {
+    Error(StatusCode),
+    /// The request checks the health of a sleeping service.
+    Asleep,
+    /// A sleeping service did not start in time.
+    NotWoken,
+    /// Too many requests are waiting for sleeping services.
+    QueueFull,
+}
+
+impl From<StatusCode> for Reply {
+    fn from(status: StatusCode) -> Self {
+        Self::Error(status)
+    }
+}
+
+impl Reply {
+    pub(crate) fn into_response(self) -> Response<Body> {
+        let unavailable = |what| page_with(StatusCode::SERVICE_UNAVAILABLE, what);
+        match self {
+            Self::Error(status) => page(status),
+            Self::Asleep => text("asleep\n".to_owned()),
+            Self::NotWoken => {
+                unavailable("The service starts on demand, and was not ready within a minute.")
+            }
+            Self::QueueFull => unavailable(
+                "The service is starting, and too many requests are waiting. Try again shortly.",
+            ),
+        }
+    }
+}
+
 /// An HTML error page.
 pub(crate) fn page(status: StatusCode) -> Response<Body> {
     let what = match status {
@@ -15,6 +49,10 @@ pub(crate) fn page(status: StatusCode) -> Response<Body> {
         StatusCode::GATEWAY_TIMEOUT => "The service did not respond in time.",
         _ => "The service is temporarily unavailable. Try again shortly.",
     };
+    page_with(status, what)
+}
+
+fn page_with(status: StatusCode, what: &str) -> Response<Body> {
     let text = format!(
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>{status}</title><p>{what}</p></html>\n"
     );

@@ -23,7 +23,7 @@ use tokio_util::task::TaskTracker;
 use crate::clients::{ClientLimits, ClientPermit};
 use crate::forward::forward;
 use crate::head::{self, ClientInfo};
-use crate::reply;
+use crate::reply::{self, Reply};
 use crate::site::Site;
 
 /// Timeout for receiving a request's head. Also the idle timeout between requests.
@@ -157,7 +157,7 @@ impl<S: Site> Server<S> {
                     Some(response) => response,
                     None => forward(&self.site, request, &host, client, permit)
                         .await
-                        .unwrap_or_else(reply::page),
+                        .unwrap_or_else(Reply::into_response),
                 }
             }
         };

@@ -135,7 +135,7 @@ impl IngressListeners {
     /// Serves clients until the daemon stops.
     pub async fn serve(self, local: LocalNode, stop: CancellationToken) {
         let ingress = self.ingress;
-        local.services.follow();
+        local.services.follow_as_ingress();
         let manager = CertificateManager::new(
             ingress.clone(),
             local.clone(),

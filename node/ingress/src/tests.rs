@@ -7,14 +7,16 @@ use std::sync::{Arc, Mutex};
 use axum::body::Body;
 use hyper::{Response, StatusCode};
 use starling_core::caller::Caller;
+use starling_services::PendingRequest;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::clients::ClientLimits;
+use crate::reply::Reply;
 use crate::server::Server;
-use crate::site::Site;
+use crate::site::{Route, Site};
 
 /// Routes the host `app` to these addresses in turn.
 #[derive(Default)]
@@ -28,12 +30,11 @@ impl Site for Tasks {
 
     async fn connect(
         &self,
-        host: &str,
-        _path: &str,
+        route: Route<'_>,
         _caller: Caller,
-    ) -> Result<TcpStream, StatusCode> {
-        if host != "app" {
-            return Err(StatusCode::NOT_FOUND);
+    ) -> Result<(TcpStream, Option<PendingRequest>), Reply> {
+        if route.host != "app" {
+            return Err(StatusCode::NOT_FOUND.into());
         }
         let address = {
             let mut addresses = self.addresses.lock().unwrap();
@@ -41,7 +42,7 @@ impl Site for Tasks {
             *addresses.back().unwrap()
         };
         let stream = TcpStream::connect(address).await;
-        stream.map_err(|_| StatusCode::BAD_GATEWAY)
+        Ok((stream.map_err(|_| StatusCode::BAD_GATEWAY)?, None))
     }
 
     async fn intercept(&self, _host: &str, _path: &str) -> Option<Response<Body>> {

@@ -127,6 +127,7 @@ mod tests {
                     .iter()
                     .map(|(port, at)| (*port, at.parse().unwrap()))
                     .collect(),
+                metering: None,
             };
             LocatedEndpoint {
                 node: node(n),

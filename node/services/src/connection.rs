@@ -1,9 +1,7 @@
 //! Connections to tasks: direct to local tasks, and tunneled through a call to remote ones.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use starling_api::ApiError;
@@ -17,6 +15,7 @@ use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _};
 use tokio_util::either::Either;
 
 use crate::directory::{Directory, LocatedEndpoint};
+use crate::meters::Counted;
 
 /// Maximum size of the response to a connect request, in bytes.
 const MAX_RESPONSE: usize = 64 * 1024;
@@ -89,7 +88,7 @@ pub(crate) async fn call(
 #[derive(Debug)]
 pub struct Connection<W = Stream> {
     pub(crate) channel: W,
-    pub(crate) _counted: Counted,
+    pub(crate) counted: Counted,
 }
 
 impl AsyncRead for Connection {
@@ -117,45 +116,5 @@ impl AsyncWrite for Connection {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.channel).poll_shutdown(cx)
-    }
-}
-
-/// The number of open connections to each task. Clones share their state.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Counts(Arc<Mutex<BTreeMap<Key, usize>>>);
-
-impl Counts {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn of(&self, key: Key) -> usize {
-        self.lock().get(&key).copied().unwrap_or(0)
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.lock().is_empty()
-    }
-
-    /// Counts a connection until the returned guard is dropped.
-    pub(crate) fn increment(&self, key: Key) -> Counted {
-        *self.lock().entry(key).or_default() += 1;
-        Counted(self.clone(), key)
-    }
-}
-
-/// Decrements a task's connection count when dropped.
-#[derive(Debug)]
-pub(crate) struct Counted(Counts, Key);
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        let mut counts = self.0.lock();
-        if let Some(count) = counts.get_mut(&self.1) {
-            *count -= 1;
-            if *count == 0 {
-                counts.remove(&self.1);
-            }
-        }
     }
 }

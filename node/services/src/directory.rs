@@ -2,24 +2,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rand::RngExt as _;
 use starling_core::caller::Caller;
 use starling_core::handle::Handle;
+use starling_engine::sizing::Traffic;
 use starling_exec::Executors;
 use starling_net::Net;
-use starling_wire::{NodeId, Transport};
+use starling_wire::{JobId, NodeId, Transport};
 use tokio::sync::{OnceCell, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::assignments::Ports;
-use crate::connection::{Channel, Connection, Counts, Key};
-use crate::endpoint::{Endpoint, EndpointSet, ServiceQuery};
+use crate::balance::{Candidate, choose};
+use crate::connection::{Channel, Connection, Key};
+use crate::endpoint::{Endpoint, EndpointSet, ServiceQuery, Sleeper};
 use crate::limit::ConnectionLimit;
 use crate::local::{LocalEndpoints, Ready};
 use crate::members;
+use crate::meters::{Meters, PendingRequest, Purpose, RecentRequests};
+use crate::wait::{Waker, Wakers};
 
 /// Size of a connection's relay buffer in bytes.
 pub(crate) const BUFFER_SIZE: usize = 64 * 1024;
@@ -50,10 +54,13 @@ struct Shared {
     local: LocalEndpoints,
     inbound: ConnectionLimit,
     outbound: ConnectionLimit,
+    held: ConnectionLimit,
+    wakers: Wakers,
     /// The endpoints of each other member. `None` if the subscription to that member has failed.
     remote_endpoints: Mutex<BTreeMap<NodeId, Option<EndpointSet>>>,
-    /// The number of connections from this node to each task.
-    open: Counts,
+    meters: Meters,
+    /// Whether this node runs an ingress, which also reports the placements that get no traffic.
+    is_ingress: AtomicBool,
     /// Whether the other members' endpoints are needed.
     follows: watch::Sender<bool>,
     /// The number of members to subscribe to. `None` until the member list has been read.
@@ -81,6 +88,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The endpoints in these reports, each with its node.
+fn located<'a>(
+    reports: &'a [(NodeId, &EndpointSet)],
+) -> impl Iterator<Item = (NodeId, &'a Endpoint)> {
+    let reports = reports.iter();
+    reports.flat_map(|(node, set)| set.endpoints.iter().map(|endpoint| (*node, endpoint)))
+}
+
 impl Directory {
     /// Creates a directory without subscriptions, and the future that keeps it up to date.
     pub(crate) fn new(
@@ -98,7 +113,10 @@ impl Directory {
             inbound: ConnectionLimit::inbound(),
             outbound: ConnectionLimit::outbound(),
             remote_endpoints: Mutex::default(),
-            open: Counts::default(),
+            held: ConnectionLimit::held(),
+            wakers: Wakers::default(),
+            meters: Meters::default(),
+            is_ingress: AtomicBool::new(false),
             follows: watch::Sender::new(false),
             members: watch::Sender::new(None),
             settled: OnceCell::new(),
@@ -116,6 +134,12 @@ impl Directory {
     /// Subscribes to the other members' endpoints, which arrive a few milliseconds later.
     pub fn follow(&self) {
         self.shared.follows.send_replace(true);
+    }
+
+    /// Like [`Directory::follow`], and reports the traffic of every placement with a target or `sleep_after`.
+    pub fn follow_as_ingress(&self) {
+        self.shared.is_ingress.store(true, Ordering::Relaxed);
+        self.follow();
     }
 
     /// On the first call, waits until all live members have reported their endpoints, or until a timeout.
@@ -160,40 +184,84 @@ impl Directory {
         unready.map(located).collect()
     }
 
-    /// The ports of a service's tasks; `None` if it has neither a ready task nor a container on this node.
+    /// The ports of a service's tasks; `None` if it has no ready task, no container on this node and no `sleep_after`.
     pub(crate) fn ports(&self, query: &ServiceQuery) -> Option<Ports> {
         let places = [self.ready(query), self.unready(query)].concat();
-        let ports = places.iter().flat_map(|located| {
+        let sleepers = self.sleepers(|sleeper| query.wakes(sleeper));
+        let places = places.iter().map(|located| &located.endpoint);
+        let places: Vec<_> = places
+            .chain(sleepers.iter().map(|it| &it.endpoint))
+            .collect();
+        let ports = places.iter().flat_map(|endpoint| {
             [Transport::Tcp, Transport::Udp]
                 .into_iter()
                 .flat_map(|transport| {
-                    let ports = located.endpoint.ports(transport).iter();
+                    let ports = endpoint.ports(transport).iter();
                     ports.map(move |port| (transport, *port))
                 })
         });
         (!places.is_empty()).then(|| ports.collect())
     }
 
-    /// The ready tasks that pass the filter, excluding those that are about to stop.
-    pub fn endpoints(&self, filter: impl Fn(&Endpoint) -> bool) -> Vec<LocatedEndpoint> {
+    /// Reads the reports of all nodes, including this one.
+    fn read<T>(&self, read: impl FnOnce(&[(NodeId, &EndpointSet)]) -> T) -> T {
         let local = self.shared.local.ready();
         let others = lock(&self.shared.remote_endpoints);
         let local = local.iter().map(|ready| (self.shared.me, &ready.report));
         let others = others.iter();
         let others = others.filter_map(|(node, set)| Some((*node, set.as_ref()?)));
-        let all = local.chain(others);
-        let leaving: Vec<&Key> = all.clone().flat_map(|(_, set)| &set.leaving).collect();
-        let places = all.flat_map(|(node, set)| {
-            let endpoints = set.endpoints.iter();
-            endpoints.map(move |endpoint| (node, endpoint))
+        read(&local.chain(others).collect::<Vec<_>>())
+    }
+
+    /// The ready tasks that pass the filter, excluding those that are about to stop.
+    pub fn endpoints(&self, filter: impl Fn(&Endpoint) -> bool) -> Vec<LocatedEndpoint> {
+        self.read(|all| {
+            let leaving: Vec<&Key> = all.iter().flat_map(|(_, set)| &set.leaving).collect();
+            located(all)
+                .filter(|(_, endpoint)| filter(endpoint) && !leaving.contains(&&endpoint.key()))
+                .map(|(node, endpoint)| LocatedEndpoint {
+                    node,
+                    endpoint: endpoint.clone(),
+                })
+                .collect()
+        })
+    }
+
+    /// The services with `sleep_after` that pass the filter, awake or not, once for each of their owners.
+    pub fn sleepers(&self, filter: impl Fn(&Sleeper) -> bool) -> Vec<Sleeper> {
+        self.read(|all| {
+            let sleepers = all.iter().flat_map(|(_, set)| &set.sleepers);
+            sleepers.filter(|it| filter(it)).cloned().collect()
+        })
+    }
+
+    /// The reachable owners of a service with `sleep_after`.
+    pub(crate) fn owners_of(&self, job: JobId) -> Vec<NodeId> {
+        self.read(|all| {
+            let owns = |set: &EndpointSet| set.sleepers.iter().any(|it| it.job() == job);
+            let owners = all.iter().filter(|(_, set)| owns(set));
+            owners.map(|(node, _)| *node).collect()
+        })
+    }
+
+    /// Asks the owners of a service to wake it, until the result is dropped.
+    pub(crate) fn wake(&self, job: JobId) -> Waker {
+        self.shared.wakers.wake(self, job)
+    }
+
+    /// The next traffic report of this node.
+    pub(crate) fn traffic(&self) -> Vec<(NodeId, Traffic)> {
+        let known = self.read(|all| {
+            let metered = located(all).filter(|(_, endpoint)| endpoint.metering.is_some());
+            metered.map(|(node, it)| (it.key(), node)).collect()
         });
-        places
-            .filter(|(_, endpoint)| filter(endpoint) && !leaving.contains(&&endpoint.key()))
-            .map(|(node, endpoint)| LocatedEndpoint {
-                node,
-                endpoint: endpoint.clone(),
-            })
-            .collect()
+        let is_ingress = self.shared.is_ingress.load(Ordering::Relaxed);
+        self.meters().report(Instant::now(), &known, is_ingress)
+    }
+
+    /// The requests for a job that this node's ingress has forwarded in the last 30 to 60 seconds, if any.
+    pub fn recent_requests(&self, job: JobId) -> Option<RecentRequests> {
+        self.meters().recent(job, Instant::now())
     }
 
     /// Whether this node is receiving a member's endpoints.
@@ -206,12 +274,12 @@ impl Directory {
 
     /// The number of connections from this node to a task.
     pub fn open_to(&self, key: Key) -> usize {
-        self.shared.open.of(key)
+        self.meters().open_to(key)
     }
 
     /// Whether this node is forwarding any connection to a task.
     pub fn has_connections(&self) -> bool {
-        !self.shared.open.is_empty()
+        self.meters().has_open()
     }
 
     /// Connects to a port of a matching task. Port 0 selects the task's first port. Picks the less busy of two random
@@ -246,31 +314,38 @@ impl Directory {
         let (preferred, others): (Vec<_>, Vec<_>) = ready
             .into_iter()
             .partition(|(located, _)| !query.local_first || located.node == self.shared.me);
-        match self.connect_to(preferred, caller).await {
-            Err(_) if !others.is_empty() => self.connect_to(others, caller).await,
+        let connected = match self.connect_to(preferred, caller, Purpose::Proxy).await {
+            Err(_) if !others.is_empty() => self.connect_to(others, caller, Purpose::Proxy).await,
             connected => connected,
-        }
+        };
+        connected.map(|(connection, _)| connection)
     }
 
     /// Connects to one of these tasks, each at its port.
-    pub(crate) async fn connect_to<W: Channel>(
+    async fn connect_to<W: Channel>(
         &self,
         mut ready: Vec<(LocatedEndpoint, u16)>,
         caller: Option<Caller>,
-    ) -> io::Result<Connection<W>> {
+        purpose: Purpose,
+    ) -> io::Result<(Connection<W>, Option<PendingRequest>)> {
+        let since = Instant::now();
         let mut problem = io::Error::from(io::ErrorKind::NotFound);
         for _ in 0..MAX_ATTEMPTS {
             let Some((located, port)) = self.choose(&mut ready) else {
                 break;
             };
-            let _counted = self.shared.open.increment(located.endpoint.key());
+            let endpoint = &located.endpoint;
+            let host = endpoint.metering.as_ref().map(|_| located.node);
+            let counted = self.meters().open(endpoint.key(), host, purpose);
             let opened = timeout(CONNECT_TIMEOUT, W::open(self, &located, port, caller)).await;
             let late = || Err("the connection timed out".to_owned());
             match opened.unwrap_or_else(|_| late()) {
-                Ok(channel) => return Ok(Connection { channel, _counted }),
+                Ok(channel) => {
+                    let request = counted.accepted(since, endpoint.latency_target());
+                    return Ok((Connection { channel, counted }, request));
+                }
                 Err(why) => {
-                    let text =
-                        format!("cannot connect to task {}: {why}", located.endpoint.label());
+                    let text = format!("cannot connect to task {}: {why}", endpoint.label());
                     tracing::debug!("{text}");
                     problem = io::Error::new(io::ErrorKind::ConnectionRefused, text);
                 }
@@ -279,29 +354,30 @@ impl Directory {
         Err(problem)
     }
 
-    /// Connects an external client to one of these tasks, each at its port.
+    /// Connects an external client to one of these tasks, each at its port, for one request. A health check is not
+    /// counted, and has no timer.
     pub async fn connect_client(
         &self,
         ready: Vec<(LocatedEndpoint, u16)>,
         caller: Caller,
-    ) -> io::Result<Connection> {
-        self.connect_to(ready, Some(caller)).await
+        is_health_check: bool,
+    ) -> io::Result<(Connection, Option<PendingRequest>)> {
+        let purpose = match is_health_check {
+            true => Purpose::HealthCheck,
+            false => Purpose::Request,
+        };
+        self.connect_to(ready, Some(caller), purpose).await
     }
 
-    /// Removes and returns the less busy of two random tasks. A tie goes to the local one.
+    /// Removes and returns the less busy of two random tasks.
     fn choose(&self, ready: &mut Vec<(LocatedEndpoint, u16)>) -> Option<(LocatedEndpoint, u16)> {
-        let cost = |(located, _): &(LocatedEndpoint, u16)| {
-            let open = self.open_to(located.endpoint.key());
-            (open, located.node != self.shared.me)
-        };
-        let count = ready.len();
-        let one = (count > 0).then(|| rand::rng().random_range(0..count))?;
-        let other = (one + rand::rng().random_range(0..count.max(2) - 1) + 1) % count;
-        let better = match cost(&ready[other]) < cost(&ready[one]) {
-            true => other,
-            false => one,
-        };
-        Some(ready.swap_remove(better))
+        let tasks = ready.iter().map(|(located, _)| Candidate {
+            size: located.endpoint.size(),
+            is_local: located.node == self.shared.me,
+        });
+        let open = |at: usize| self.open_to(ready[at].0.endpoint.key());
+        let chosen = choose(&tasks.collect::<Vec<_>>(), open, &mut rand::rng())?;
+        Some(ready.swap_remove(chosen))
     }
 }
 
@@ -320,6 +396,15 @@ impl Directory {
 
     pub(crate) fn local(&self) -> &LocalEndpoints {
         &self.shared.local
+    }
+
+    pub(crate) fn meters(&self) -> &Meters {
+        &self.shared.meters
+    }
+
+    /// Limits the clients that wait for sleeping services.
+    pub(crate) fn held(&self) -> &ConnectionLimit {
+        &self.shared.held
     }
 
     /// Limits connections from other nodes to tasks on this node.

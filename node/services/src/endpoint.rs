@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use starling_wire::{Epoch, Publish, TaskId, Transport, codec};
+use starling_wire::{Epoch, JobId, JobSpec, PerformanceTarget, Publish, TaskId, Transport, codec};
 
 /// Maximum number of endpoints in a node's report, and its maximum size in bytes.
 const MAX_ENDPOINTS: usize = 4_096;
@@ -35,12 +36,88 @@ pub struct Endpoint {
     /// node's.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub led: Vec<(u16, SocketAddr)>,
+    /// Set if its job has a target or `sleep_after`, whose traffic is reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metering: Option<Metering>,
+}
+
+/// How the traffic to a task is measured and balanced.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Metering {
+    /// The job's `p95` target in microseconds.
+    p95_us: Option<u64>,
+    /// The CPU that the target has given the task, in millicores; 0 if the target does not size tasks.
+    cpu: u32,
+    /// The path whose requests do not keep the service awake.
+    health_path: Option<String>,
+}
+
+impl Metering {
+    /// The settings for a task that reserves `cpu`; `None` if its job needs no reports.
+    pub(crate) fn of(spec: &JobSpec, cpu: u32) -> Option<Self> {
+        let (sizing, sleeps) = (&spec.sizing, spec.sizing.sleep_after_ms.is_some());
+        let (p95_us, has_target) = match sizing.target {
+            Some(PerformanceTarget::P95(micros)) => (Some(micros), true),
+            Some(PerformanceTarget::Rate(_)) => (None, true),
+            _ => (None, false),
+        };
+        // Visitors request the front page too, and must wake the service.
+        let health = spec.health.as_deref().filter(|health| {
+            let path = health.path.trim_end_matches('/');
+            let mut names = spec.publish.iter();
+            sleeps
+                && !names.clone().any(|name| name.path == path)
+                && names.any(|name| name.port == health.port && name.covers(path))
+        });
+        // Right-sizing follows a task's use, so traffic that followed its size would starve the smaller tasks.
+        let is_sized = has_target && sizing.cpu.is_some();
+        (has_target || sleeps).then(|| Self {
+            p95_us,
+            cpu: if is_sized { cpu } else { 0 },
+            health_path: health.map(|health| health.path.clone()),
+        })
+    }
+}
+
+/// A service with `sleep_after`, as one of its owners reports it. Owners also report it while it is awake, so that its
+/// names have no gap when it falls asleep.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Sleeper {
+    /// The names and the declared ports of its tasks.
+    pub endpoint: Endpoint,
+    /// Number of task indices.
+    pub(crate) count: u32,
+    pub is_asleep: bool,
+}
+
+impl Sleeper {
+    pub(crate) const fn job(&self) -> JobId {
+        self.endpoint.task.job
+    }
 }
 
 impl Endpoint {
     /// Identifies the task's allocation.
     pub const fn key(&self) -> (TaskId, Epoch) {
         (self.task, self.epoch)
+    }
+
+    /// Whether a request for this path and query only checks the health of a service with `sleep_after`.
+    pub fn is_health_path(&self, path: &str) -> bool {
+        let metering = self.metering.as_ref();
+        metering.is_some_and(|it| it.health_path.as_deref() == Some(path))
+    }
+
+    /// The job's `p95` target.
+    pub(crate) fn latency_target(&self) -> Option<Duration> {
+        self.metering.as_ref()?.p95_us.map(Duration::from_micros)
+    }
+
+    /// The task's CPU in millicores; 0 if its job does not balance by size.
+    pub(crate) fn size(&self) -> u32 {
+        self.metering.as_ref().map_or(0, |metering| metering.cpu)
     }
 
     /// The task's name for messages, such as `home/web.1`.
@@ -50,6 +127,16 @@ impl Endpoint {
             || self.task.to_string(),
             |job| format!("{job}.{}", self.task.index),
         )
+    }
+
+    pub(crate) fn set_ports(&mut self, ports: impl Iterator<Item = (Transport, u16)>) {
+        (self.ports, self.udp) = (Vec::new(), Vec::new());
+        for (transport, port) in ports {
+            match transport {
+                Transport::Tcp => self.ports.push(port),
+                Transport::Udp => self.udp.push(port),
+            }
+        }
     }
 
     /// The task's ports for a transport protocol.
@@ -69,19 +156,25 @@ pub struct EndpointSet {
     /// Tasks of the node's jobs, on any node, that are about to stop and must get no new connections.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) leaving: Vec<(TaskId, Epoch)>,
+    /// The services with `sleep_after` that the node owns.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) sleepers: Vec<Sleeper>,
 }
 
 impl EndpointSet {
     /// Truncates the report to its limits. Also returns whether it is still complete.
     pub(crate) fn bounded(mut self) -> (Self, bool) {
-        let all = (self.endpoints.len(), self.leaving.len());
+        let entries = |set: &Self| set.endpoints.len() + set.leaving.len() + set.sleepers.len();
+        let all = entries(&self);
+        self.sleepers.truncate(MAX_ENDPOINTS);
         self.leaving.truncate(MAX_ENDPOINTS);
         self.endpoints.truncate(MAX_ENDPOINTS);
         while codec::encode(&self).len() > MAX_BYTES {
             self.endpoints.truncate(self.endpoints.len() / 2);
             self.leaving.truncate(self.leaving.len() / 2);
+            self.sleepers.truncate(self.sleepers.len() / 2);
         }
-        let is_all = all == (self.endpoints.len(), self.leaving.len());
+        let is_all = all == entries(&self);
         (self, is_all)
     }
 }
@@ -128,7 +221,16 @@ impl From<Service> for ServiceQuery {
 impl ServiceQuery {
     /// Whether a task matches.
     pub(crate) fn matches(&self, endpoint: &Endpoint) -> bool {
-        let is_of_service = match &self.service {
+        self.is_for(endpoint) && self.index.is_none_or(|index| index == endpoint.task.index)
+    }
+
+    /// Whether a task of a service would match once the service is awake.
+    pub(crate) fn wakes(&self, sleeper: &Sleeper) -> bool {
+        self.is_for(&sleeper.endpoint) && self.index.is_none_or(|index| index < sleeper.count)
+    }
+
+    fn is_for(&self, endpoint: &Endpoint) -> bool {
+        match &self.service {
             Service::Job { project, name } => {
                 endpoint.project == *project && endpoint.name == *name
             }
@@ -136,8 +238,7 @@ impl ServiceQuery {
                 let names = endpoint.networks.get(network);
                 names.is_some_and(|names| names.iter().any(|own| own.eq_ignore_ascii_case(name)))
             }
-        };
-        is_of_service && self.index.is_none_or(|index| index == endpoint.task.index)
+        }
     }
 }
 
@@ -152,7 +253,7 @@ impl fmt::Display for ServiceQuery {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use starling_wire::JobId;
+    use starling_wire::HealthCheck;
 
     use super::*;
 
@@ -171,6 +272,7 @@ pub(crate) mod tests {
             networks: [("shop".to_owned(), vec!["db".to_owned()])].into(),
             publish: Vec::new(),
             led: Vec::new(),
+            metering: None,
         }
     }
 
@@ -202,10 +304,32 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn only_a_health_path_that_is_no_front_page_is_exempt() {
+        let health_path = |path: &str, port| {
+            let mut spec = JobSpec {
+                publish: vec!["a.b/app=80".parse().unwrap(), "c.d=81".parse().unwrap()],
+                health: Some(Box::new(HealthCheck {
+                    port,
+                    path: path.into(),
+                    ..HealthCheck::default()
+                })),
+                ..JobSpec::default()
+            };
+            assert_eq!(Metering::of(&spec, 100), None);
+            spec.sizing.sleep_after_ms = Some(1);
+            Metering::of(&spec, 100).unwrap().health_path
+        };
+        assert_eq!(health_path("/app/up", 80).as_deref(), Some("/app/up"));
+        for (path, port) in [("/app/", 80), ("/", 81), ("", 81), ("/up", 80), ("/up", 9)] {
+            assert_eq!(health_path(path, port), None, "{path} at {port}");
+        }
+    }
+
+    #[test]
     fn an_endpoint_report_is_bounded() {
         let report = |endpoints: Vec<Endpoint>| EndpointSet {
             endpoints,
-            leaving: Vec::new(),
+            ..EndpointSet::default()
         };
         let few = report(vec![endpoint(0)]);
         assert_eq!(few.clone().bounded(), (few, true));

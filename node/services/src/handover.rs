@@ -23,6 +23,8 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::connection::Key;
+
 /// Descriptors per message. The kernel allows 253; an even number keeps the two sockets of a connection together.
 const BATCH: usize = 250;
 /// Maximum size of the labels of one message, in bytes.
@@ -39,6 +41,8 @@ pub(crate) enum Label {
     Listener(u64, Transport, SocketAddrV4),
     /// One of two consecutive sockets between which the daemon relays bytes.
     Relayed,
+    /// The same, for a placement whose connections are reported.
+    RelayedTo(Key),
 }
 
 /// An open descriptor that the next daemon inherits for as long as this value lives.
@@ -58,7 +62,7 @@ struct State {
     /// Keeps inherited descriptors open until their users have claimed them.
     inherited: Vec<Registered>,
     /// Pairs of sockets, either inherited or paused for the next daemon.
-    relayed: Vec<OwnedFd>,
+    relayed: Vec<(Label, OwnedFd)>,
 }
 
 impl Handover {
@@ -71,8 +75,8 @@ impl Handover {
         while let Some(batch) = receive(&socket) {
             let mut state = handover.lock();
             for (label, descriptor) in batch {
-                if label == Label::Relayed {
-                    state.relayed.push(descriptor);
+                if matches!(label, Label::Relayed | Label::RelayedTo(_)) {
+                    state.relayed.push((label, descriptor));
                 } else {
                     let descriptor = Arc::new(descriptor);
                     state.open.insert(label, Arc::downgrade(&descriptor));
@@ -128,20 +132,32 @@ impl Handover {
     }
 
     /// Passes a paused connection to the next daemon.
-    pub(crate) fn keep_relayed(&self, one: TcpStream, other: TcpStream) -> io::Result<()> {
-        let pair = [one.into_std()?.into(), other.into_std()?.into()];
-        self.lock().relayed.extend::<[OwnedFd; 2]>(pair);
+    pub(crate) fn keep_relayed(
+        &self,
+        one: TcpStream,
+        other: TcpStream,
+        key: Option<Key>,
+    ) -> io::Result<()> {
+        let label = key.map_or(Label::Relayed, Label::RelayedTo);
+        let pair = [one.into_std()?, other.into_std()?];
+        let pair = pair.map(|socket| (label, socket.into()));
+        self.lock().relayed.extend(pair);
         Ok(())
     }
 
     /// The connections that the previous daemon paused.
-    pub(crate) fn take_relayed(&self) -> Vec<(TcpStream, TcpStream)> {
+    pub(crate) fn take_relayed(&self) -> Vec<(TcpStream, TcpStream, Option<Key>)> {
         let mut sockets = std::mem::take(&mut self.lock().relayed).into_iter();
         let pairs = std::iter::from_fn(|| sockets.next().zip(sockets.next()));
         let stream = |socket: OwnedFd| TcpStream::from_std(socket.into()).ok();
-        pairs
-            .filter_map(|(one, other)| stream(one).zip(stream(other)))
-            .collect()
+        let connections = pairs.filter_map(|((label, one), (_, other))| {
+            let key = match label {
+                Label::RelayedTo(key) => Some(key),
+                _ => None,
+            };
+            Some((stream(one)?, stream(other)?, key))
+        });
+        connections.collect()
     }
 
     /// Stops accepting and relaying, and returns the socket from which the next daemon [inherits](Self::inherit).
@@ -157,7 +173,7 @@ impl Handover {
         // A connection whose receiver has stopped reading cannot be paused, and is closed.
         let _ = timeout(FLUSH_TIMEOUT, self.connections.wait()).await;
         let relayed = std::mem::take(&mut self.lock().relayed).into_iter();
-        let relayed: Vec<_> = relayed.map(|one| (Label::Relayed, Arc::new(one))).collect();
+        let relayed: Vec<_> = relayed.map(|(label, one)| (label, Arc::new(one))).collect();
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let (sender, receiver) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
@@ -230,6 +246,7 @@ mod tests {
 
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+    use super::super::endpoint::tests::endpoint;
     use super::super::splice::tests::pair;
     use super::*;
 
@@ -264,15 +281,17 @@ mod tests {
         let old = Handover::default();
         let _odd_one = listen(&old, 1);
         let mut ends = Vec::new();
-        for _ in 0..=BATCH / 2 {
+        for index in (0..).take(BATCH / 2 + 1) {
+            let key = (index % 2 == 0).then(|| endpoint(index).key());
             let ((client, one), (other, server)) = (pair().await, pair().await);
-            old.keep_relayed(one, other).unwrap();
-            ends.push(server);
+            old.keep_relayed(one, other, key).unwrap();
+            ends.push((server, key));
             drop(client);
         }
         let relayed = Handover::inherit(old.pack().await.unwrap()).take_relayed();
         assert_eq!(relayed.len(), ends.len());
-        for ((_, mut other), mut server) in relayed.into_iter().zip(ends) {
+        for ((_, mut other, key), (mut server, expected)) in relayed.into_iter().zip(ends) {
+            assert_eq!(key, expected);
             other.write_u8(7).await.unwrap();
             assert_eq!(server.read_u8().await.unwrap(), 7);
         }

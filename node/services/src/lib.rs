@@ -11,6 +11,9 @@
 //!   processes: variables ───────── processes ── proxy ───────┘
 //! ```
 //!
+//! The owners of a service with `sleep_after` report its names too, so that a client can wake it ([`wait`]). Connections
+//! and requests are counted in [`meters`], and reach the engine through [`reports`].
+//!
 //! An internal package of the daemon, without a stable API.
 
 #![doc(hidden)]
@@ -19,6 +22,7 @@
 
 mod addresses;
 mod assignments;
+mod balance;
 mod connection;
 mod datagrams;
 mod directory;
@@ -29,15 +33,18 @@ mod limit;
 mod local;
 mod machine;
 mod members;
+mod meters;
 mod namespace;
 mod networks;
 mod processes;
 mod proxies;
 mod proxy;
+mod reports;
 mod resolv_conf;
 mod segment;
 mod serve;
 mod splice;
+mod wait;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -45,15 +52,17 @@ use std::time::Duration;
 
 pub use connection::Connection;
 pub use directory::{Directory, LocatedEndpoint};
-pub use endpoint::Endpoint;
+pub use endpoint::{Endpoint, Metering, Sleeper};
 use futures::future::OptionFuture;
 pub(crate) use handover::Handover;
+pub use meters::{PendingRequest, RecentRequests};
 use networks::Networks;
 pub use processes::{ForProcesses, variables};
 use proxies::Proxies;
 use starling_core::handle::Handle;
 use starling_exec::Executors;
 use starling_net::Net;
+pub use wait::{Wait, WaitError};
 
 /// How long sockets of the previous daemon stay open without a user. The container runtime may be slow to respond.
 const INHERIT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -25,6 +25,11 @@ impl ConnectionLimit {
         Self::new("inbound", 2_048)
     }
 
+    /// For clients that wait for a sleeping service.
+    pub(crate) fn held() -> Self {
+        Self::new("held", 1_024)
+    }
+
     fn new(direction: &'static str, maximum: usize) -> Self {
         Self {
             direction,

@@ -10,21 +10,23 @@ use futures::future::join_all;
 use starling_core::caller::Caller;
 use starling_core::handle::Handle;
 use starling_core::task_port::{self, Port};
-use starling_engine::Engine;
+use starling_engine::{Engine, JobState};
 use starling_exec::{Executors, shared_networks};
 use starling_wire::{Epoch, JobId, JobSpec, TaskId, Transport};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::endpoint::{Endpoint, EndpointSet, ServiceQuery};
+use crate::endpoint::{Endpoint, EndpointSet, Metering, ServiceQuery, Sleeper};
 
-/// Interval between checks for ready tasks.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest and the longest interval between checks for ready tasks. A change of a task causes an early check.
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(100));
 /// The shortest and the longest interval between two scans for the ports at which a container listens.
 const SCAN_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// Maximum time for the container runtime to report a container's addresses.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The port of a service address that leads to a process's dynamic port.
+const DYNAMIC_SERVICE_PORT: u16 = 80;
 
 type Key = (TaskId, Epoch);
 /// A transport protocol and port number.
@@ -111,7 +113,7 @@ impl LocalEndpoints {
 
     /// Polls the engine for ready tasks while there are subscribers. Never returns.
     pub(crate) async fn watch(self, engine: Handle) {
-        let mut ports = BTreeMap::new();
+        let (mut ports, mut changes) = (BTreeMap::new(), engine.task_changes());
         loop {
             if self.ready.receiver_count() == 0 {
                 self.ready.send_replace(None);
@@ -119,8 +121,9 @@ impl LocalEndpoints {
                 self.asked.notified().await;
                 continue;
             }
-            if let Ok((running, leaving)) = engine.read(read_tasks).await {
-                let ready = self.complete(running, leaving, &mut ports).await;
+            let read = |engine: &Engine| (read_tasks(engine), read_owned(engine));
+            if let Ok((running, owned)) = engine.read(read).await {
+                let ready = self.complete(running, owned, &mut ports).await;
                 self.forget_addresses(&ready);
                 self.ready.send_if_modified(|known| {
                     let is_new = known.as_deref() != Some(&ready);
@@ -130,7 +133,8 @@ impl LocalEndpoints {
                     is_new
                 });
             }
-            sleep(POLL_INTERVAL).await;
+            let (shortest, longest) = POLL_INTERVAL;
+            let _ = tokio::join!(timeout(longest, changes.changed()), sleep(shortest));
         }
     }
 
@@ -138,7 +142,7 @@ impl LocalEndpoints {
     async fn complete(
         &self,
         running: Vec<Running>,
-        leaving: Vec<Key>,
+        owned: EndpointSet,
         ports: &mut BTreeMap<Key, Scan>,
     ) -> Ready {
         let now = Instant::now();
@@ -154,6 +158,12 @@ impl LocalEndpoints {
         } in running
         {
             let key = endpoint.key();
+            for (inside, at) in &mut endpoint.led {
+                if at.port() == 0 {
+                    let port = |port| self.executors.dynamic_port(key, port, Transport::Tcp);
+                    at.set_port(port(*inside).or_else(|| port(0)).unwrap_or(0));
+                }
+            }
             let scan = ports.entry(key).or_insert_with(|| Scan::new(now, is_ready));
             if is_ready && !scan.was_ready {
                 *scan = Scan::new(now, true);
@@ -171,14 +181,7 @@ impl LocalEndpoints {
                 }
             }
             port_routes.retain(|port_id, _| is_ready || (runs && scan.found.contains(port_id)));
-            let ports = |transport| {
-                let port_ids = port_routes
-                    .keys()
-                    .filter(move |port_id| port_id.0 == transport);
-                port_ids.map(|port_id| port_id.1).collect()
-            };
-            endpoint.ports = ports(Transport::Tcp);
-            endpoint.udp = ports(Transport::Udp);
+            endpoint.set_ports(port_routes.keys().copied());
             if is_ready && !port_routes.is_empty() {
                 endpoints.push(endpoint);
             } else if !endpoint.networks.is_empty() {
@@ -186,7 +189,7 @@ impl LocalEndpoints {
             }
             routes.insert(key, port_routes);
         }
-        let (report, is_all) = EndpointSet { endpoints, leaving }.bounded();
+        let (report, is_all) = EndpointSet { endpoints, ..owned }.bounded();
         if !is_all {
             tracing::debug!("too many ready tasks on this node; the endpoint report is truncated");
         }
@@ -334,8 +337,8 @@ struct Running {
     is_ready: bool,
 }
 
-/// The named tasks on this node, and the tasks that are about to stop in jobs whose acting owner is this node.
-fn read_tasks(engine: &Engine) -> (Vec<Running>, Vec<Key>) {
+/// The named tasks on this node.
+fn read_tasks(engine: &Engine) -> Vec<Running> {
     let specs: BTreeMap<JobId, &JobSpec> = engine
         .hosted()
         .filter_map(|hosted| Some((hosted.job, hosted.spec?)))
@@ -348,25 +351,17 @@ fn read_tasks(engine: &Engine) -> (Vec<Running>, Vec<Key>) {
         let spec = specs.get(&held.task.job)?;
         let container = spec.container.as_deref();
         let runtime = container.map(|container| &container.runtime);
-        let networks = runtime.map(shared_networks).unwrap_or_default();
-        if !held.ready && networks.is_empty() {
+        let endpoint = endpoint_of(spec, (held.task, held.epoch), held.reserves.cpu);
+        if !held.ready && endpoint.networks.is_empty() {
             return None;
         }
+        let routes = declared_ports(spec).map(|(transport, port)| {
+            let route = Port::of(spec, port, transport);
+            ((transport, service_port(spec, port)), route)
+        });
         Some(Running {
-            endpoint: Endpoint {
-                task: held.task,
-                epoch: held.epoch,
-                project: spec.project.clone(),
-                name: spec.name.clone(),
-                ports: Vec::new(),
-                udp: Vec::new(),
-                networks,
-                publish: spec.publish.clone(),
-                led: external_addresses(spec),
-            },
-            port_routes: declared_ports(spec)
-                .map(|port_id| (port_id, Port::of(spec, port_id.1, port_id.0)))
-                .collect(),
+            endpoint,
+            port_routes: routes.collect(),
             proxied_ports: runtime
                 .filter(|runtime| !runtime.host_network)
                 .map(|_| spec.proxy_protocol.clone()),
@@ -374,7 +369,60 @@ fn read_tasks(engine: &Engine) -> (Vec<Running>, Vec<Key>) {
             is_ready: held.ready,
         })
     });
-    (running.collect(), engine.leaving().collect())
+    running.collect()
+}
+
+/// The part of the report that concerns the jobs that this node owns.
+fn read_owned(engine: &Engine) -> EndpointSet {
+    let jobs = engine.jobs().filter(|job| job.state == JobState::Active);
+    let jobs = jobs.filter(|job| job.spec.sizing.sleep_after_ms.is_some());
+    let sleepers = jobs.map(|job| {
+        let mut endpoint = endpoint_of(&job.spec, (job.task_id(0), 0), 0);
+        let ports = declared_ports(&job.spec);
+        let ports = ports.map(|(transport, port)| (transport, service_port(&job.spec, port)));
+        endpoint.set_ports(ports.collect::<BTreeSet<_>>().into_iter());
+        Sleeper {
+            endpoint,
+            count: job.tasks.len().try_into().unwrap_or(u32::MAX),
+            is_asleep: job.is_asleep(),
+        }
+    });
+    EndpointSet {
+        endpoints: Vec::new(),
+        leaving: engine.leaving().collect(),
+        sleepers: sleepers.collect(),
+    }
+}
+
+/// The endpoint of a placement that reserves `cpu`, without its ports.
+fn endpoint_of(spec: &JobSpec, (task, epoch): Key, cpu: u32) -> Endpoint {
+    let runtime = spec.container.as_ref().map(|container| &container.runtime);
+    let mut publish = spec.publish.clone();
+    for name in &mut publish {
+        name.port = service_port(spec, name.port);
+    }
+    Endpoint {
+        task,
+        epoch,
+        project: spec.project.clone(),
+        name: spec.name.clone(),
+        ports: Vec::new(),
+        udp: Vec::new(),
+        networks: runtime.map(shared_networks).unwrap_or_default(),
+        publish,
+        led: external_addresses(spec),
+        metering: Metering::of(spec, cpu),
+    }
+}
+
+/// The number by which other nodes and clients know a declared port. A dynamic port differs from task to task, so it
+/// gets the first number from [`DYNAMIC_SERVICE_PORT`] that the job does not use.
+fn service_port(spec: &JobSpec, port: u16) -> u16 {
+    let is_free = |number: &u16| declared_ports(spec).all(|(_, own)| own != *number);
+    match port {
+        0 => (DYNAMIC_SERVICE_PORT..=u16::MAX).find(is_free).unwrap_or(0),
+        port => port,
+    }
 }
 
 /// The addresses at which other machines reach a job's published ports.
@@ -383,11 +431,16 @@ fn external_addresses(spec: &JobSpec) -> Vec<(u16, SocketAddr)> {
     ports.sort_unstable();
     ports.dedup();
     let led = ports.into_iter();
-    led.filter_map(|port| Some((port, task_port::from_outside(spec, port)?)))
-        .collect()
+    led.filter_map(|port| {
+        Some((
+            service_port(spec, port),
+            task_port::from_outside(spec, port)?,
+        ))
+    })
+    .collect()
 }
 
-/// The ports that a job's spec declares.
+/// The ports that a job's spec declares. 0 is the dynamic port of a process.
 fn declared_ports(spec: &JobSpec) -> impl Iterator<Item = PortId> {
     let led = spec.ports().iter();
     let led = led.map(|port| (port.transport, port.inside));
@@ -398,7 +451,9 @@ fn declared_ports(spec: &JobSpec) -> impl Iterator<Item = PortId> {
     let proxied = spec.proxy_protocol.iter().copied();
     let declared = exposed.chain(ready).chain(health).chain(published);
     let declared = declared.chain(proxied).map(|port| (Transport::Tcp, port));
-    led.chain(declared).filter(|port_id| port_id.1 != 0)
+    let is_dynamic = spec.has_dynamic_port();
+    led.chain(declared)
+        .filter(move |port_id| port_id.1 != 0 || is_dynamic)
 }
 
 #[cfg(test)]
@@ -406,6 +461,21 @@ mod tests {
     use starling_wire::{Container, Readiness};
 
     use super::*;
+
+    #[test]
+    fn a_dynamic_port_has_the_same_number_for_all_tasks() {
+        for (expose, expected) in [(vec![0], 80), (vec![80, 0], 81)] {
+            let spec = JobSpec {
+                expose,
+                publish: vec!["a.b".parse().unwrap(), "c.d=9".parse().unwrap()],
+                ..JobSpec::default()
+            };
+            let key = super::super::endpoint::tests::endpoint(0).key();
+            let names = endpoint_of(&spec, key, 0).publish;
+            assert_eq!((names[0].port, names[1].port), (expected, 9));
+            assert!(declared_ports(&spec).any(|(_, port)| port == 0));
+        }
+    }
 
     #[test]
     fn declared_ports_include_mapped_and_checked_ones() {

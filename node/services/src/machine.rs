@@ -102,7 +102,9 @@ impl Names for MachineNames {
         directory.settle().await;
         let named = directory.endpoints(|endpoint| !endpoint.name.is_empty());
         let named = named.into_iter().map(|located| located.endpoint);
+        let sleepers = directory.sleepers(|_| true).into_iter();
         let services = named
+            .chain(sleepers.map(|sleeper| sleeper.endpoint))
             .map(|endpoint| (endpoint.project, endpoint.name))
             .collect();
         let not_found = Lookup::Refused(ResponseCode::NXDomain);

@@ -16,6 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::directory::Directory;
 use crate::endpoint::EndpointSet;
+use crate::reports::{keep_awake, report_traffic};
 
 /// Interval between checks of the member list.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -24,13 +25,21 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The retry delay for a member that runs a version without service discovery.
 const OLD_VERSION_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Subscribes to all live members, once `enabled` becomes true.
+/// Subscribes to all live members and reports traffic, once `enabled` becomes true.
 pub(crate) async fn follow(directory: Directory, mut enabled: watch::Receiver<bool>) {
     if enabled.wait_for(|enabled| *enabled).await.is_err() {
         return;
     }
     // The local endpoints are needed too.
     let _local = directory.local().listen();
+    tokio::join!(
+        follow_members(&directory),
+        report_traffic(&directory),
+        keep_awake(&directory)
+    );
+}
+
+async fn follow_members(directory: &Directory) {
     let mut subscriptions: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
     loop {
         if let Ok(there) = directory.engine().read(others).await {

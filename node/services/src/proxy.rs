@@ -9,18 +9,20 @@ use rustix::net::sockopt;
 use starling_core::caller::Caller;
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use crate::connection::{Channel, Connection, Stream};
+use crate::connection::{Channel, Connection, Key, Stream};
 use crate::directory::{BUFFER_SIZE, Directory};
 use crate::endpoint::ServiceQuery;
 use crate::handover::{Handover, Listener};
+use crate::meters::Purpose;
 use crate::proxies::Subnet;
 use crate::splice::{self, Relayed};
+use crate::wait::Wait;
 
 /// Maximum time that a connection waits for a ready task.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay between two attempts to connect or accept.
+/// Delay between two attempts to accept.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Idle time before TCP keepalive probes start.
 const KEEPALIVE_DELAY: Duration = Duration::from_mins(1);
@@ -73,8 +75,10 @@ impl Proxy {
         let ends = caller.local_addr().map(|to| Caller { from, to });
         let (query, port) = (&self.query, self.port);
         match connect::<Stream>(&self.directory, query, port, ends.ok()).await {
-            Ok(Connection { channel, _counted }) => match channel {
-                Stream::Left(task) => relay(&self.handover, caller, task).await,
+            Ok(Connection { channel, counted }) => match channel {
+                Stream::Left(task) => {
+                    relay(&self.handover, caller, task, counted.reported_key()).await
+                }
                 Stream::Right(mut task) => {
                     // The link to the other node does not survive a reload. After an error, both sides see the stream close.
                     let copy = copy_bidirectional_with_sizes(
@@ -93,11 +97,12 @@ impl Proxy {
     }
 }
 
-/// Relays between a client and a task of this node. At a reload, the next daemon continues.
-async fn relay(handover: &Handover, mut one: TcpStream, mut other: TcpStream) {
+/// Relays between a client and a task of this node. At a reload, the next daemon continues, and counts the connection
+/// for the placement `key`.
+async fn relay(handover: &Handover, mut one: TcpStream, mut other: TcpStream, key: Option<Key>) {
     let relayed = splice::both_ways(&mut one, &mut other, handover.reloading()).await;
     if matches!(relayed, Ok(Relayed::Paused))
-        && let Err(error) = handover.keep_relayed(one, other)
+        && let Err(error) = handover.keep_relayed(one, other, key)
     {
         tracing::debug!(%error, "cannot keep a connection across the reload");
     }
@@ -105,27 +110,39 @@ async fn relay(handover: &Handover, mut one: TcpStream, mut other: TcpStream) {
 
 /// Continues the connections that the previous daemon paused.
 pub(crate) fn resume(handover: &Handover, directory: &Directory) {
-    for (one, other) in handover.take_relayed() {
+    for (one, other, key) in handover.take_relayed() {
         let (permit, for_next) = (directory.outbound().acquire(), handover.clone());
+        let count = |key| {
+            directory
+                .meters()
+                .open(key, Some(directory.me()), Purpose::Proxy)
+        };
+        let counted = key.map(count);
         handover.spawn(async move {
-            let _permit = permit;
-            relay(&for_next, one, other).await;
+            let _held = (permit, counted);
+            relay(&for_next, one, other, key).await;
         });
     }
 }
 
-/// Connects to a task. Retries for a while, because the tasks of a lost node are soon rescheduled.
+/// Connects to a task. Retries for a while, because the tasks of a lost node are soon rescheduled, and wakes a
+/// sleeping service.
 pub(crate) async fn connect<W: Channel>(
     directory: &Directory,
     query: &ServiceQuery,
     port: u16,
     caller: Option<Caller>,
 ) -> io::Result<Connection<W>> {
-    let until = Instant::now() + READY_TIMEOUT;
+    let mut wait = Wait::new(directory, READY_TIMEOUT);
     loop {
-        match directory.connect(query, port, caller).await {
-            Err(_) if Instant::now() < until => sleep(RETRY_DELAY).await,
-            outcome => return outcome,
+        let error = match directory.connect(query, port, caller).await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => error,
+        };
+        let sleepers = directory.sleepers(|sleeper| query.wakes(sleeper));
+        let had_tasks = error.kind() != io::ErrorKind::NotFound;
+        if wait.next(&sleepers, had_tasks).await.is_err() {
+            return Err(error);
         }
     }
 }

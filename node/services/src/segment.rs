@@ -6,11 +6,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use starling_exec::SharedNetwork;
 use starling_wire::Transport;
 use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::addresses::Range;
@@ -20,6 +21,10 @@ use crate::dns::Sockets;
 use crate::endpoint::ServiceQuery;
 use crate::namespace::Namespace;
 use crate::proxies::{Proxies, Subnet};
+use crate::wait::Wait;
+
+/// Maximum time that a lookup waits for the ports of a sleeping container. Resolvers give up after 4 or 5 seconds.
+const PORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Segment {
     shared: Arc<Shared>,
@@ -116,10 +121,31 @@ impl Segment {
             .collect()
     }
 
-    /// The address of a service that has a task, or recently had one.
+    /// The address of a service that has a task, recently had one, or sleeps.
     pub(crate) async fn address(&self, query: &ServiceQuery) -> Option<Ipv4Addr> {
         let exists = self.shared.proxies.directory().ports(query).is_some();
-        self.resolve(Target::Service(query.clone()), exists).await
+        let address = self.resolve(Target::Service(query.clone()), exists).await?;
+        let _ = timeout(PORTS_TIMEOUT, self.learn_ports(query, address)).await;
+        Some(address)
+    }
+
+    /// Wakes a sleeping container whose ports this node has never seen, because no connection could reach its address.
+    async fn learn_ports(&self, query: &ServiceQuery, address: Ipv4Addr) {
+        let directory = self.shared.proxies.directory();
+        let mut wait = Wait::new(directory, PORTS_TIMEOUT);
+        loop {
+            let sleepers = directory.sleepers(|sleeper| query.wakes(sleeper));
+            if sleepers.is_empty() {
+                return;
+            }
+            let mut state = self.shared.state.lock().await;
+            self.shared.refresh(&mut state, false).await;
+            let has_ports = state.proxies.keys().any(|(at, ..)| *at == address);
+            drop(state);
+            if has_ports || wait.next(&sleepers, false).await.is_err() {
+                return;
+            }
+        }
     }
 
     /// The address of a resolver that forwards to these servers.
