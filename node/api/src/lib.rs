@@ -64,7 +64,7 @@ pub use policy::{
 pub use quantity::Quantity;
 pub use request::{
     FileEntry, FileRequest, HealthRequest, JobRequest, MetricRequest, Reservation, RunsOn,
-    VmRequest,
+    TargetRequest, TaskCount, VmRequest,
 };
 pub use resident::{PageView, ResidentView, ResidentsView, TargetsView};
 pub use run::{LastRun, RunOfView, RunResult, Triggered};

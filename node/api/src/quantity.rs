@@ -13,6 +13,8 @@ use utoipa::{PartialSchema, ToSchema};
 
 use crate::ApiError;
 
+/// The value of `cpu`, `memory` or `expose` with which the cluster chooses.
+pub const AUTO: &str = "auto";
 /// Maximum CPU per task, in millicores: 10,000 cores.
 pub const MAX_CPU_MILLIS: u32 = 10_000_000;
 /// Minimum memory per task, in bytes. A smaller value usually means a missing unit.

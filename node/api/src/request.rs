@@ -2,6 +2,8 @@
 //!
 //! The reference of job keys is generated from the doc comments of these types. Each states the default and the unit.
 
+mod sizing;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -15,9 +17,11 @@ use crate::{
     ReconcilePolicy, RestartPolicy, RuntimeRequest, UpdateRequest,
 };
 
+pub use sizing::{TargetRequest, TaskCount};
+
 /// A job to submit. One of `command`, `image` and `vm` is required; all other keys are optional.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, remote = "Self")]
 pub struct JobRequest {
     /// Name of the job. It must be unique only within a project. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -30,10 +34,22 @@ pub struct JobRequest {
     /// program and the job name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
-    /// Number of tasks (replicas) to run, 1 to 100,000. Default: 1.
+    /// Number of tasks (replicas) to run, 1 to 100,000. With a `p95` or `rate` target, a range such as `"2..8"` lets the
+    /// cluster choose. Default: 1.
     #[serde(default = "one")]
-    #[schema(default = 1, minimum = 1, maximum = 100_000)]
+    #[schema(value_type = TaskCount)]
     pub count: u32,
+    /// The end of the range in the key `count`. The field `count` holds its start.
+    #[serde(skip)]
+    pub max_count: Option<u32>,
+    /// Performance target, which the cluster meets by choosing the size, count and place of the tasks. A target that
+    /// cannot be met never stops the job. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<TargetRequest>,
+    /// Services only. Idle time after which all tasks are stopped, in seconds or with a unit (`15m`). The next
+    /// connection through `publish` or the service name starts them again. Default: the service never sleeps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sleep_after: Option<Quantity>,
     /// Program and arguments, run without a shell. With `image`, the arguments of the image's entrypoint. Required for
     /// processes. Default for containers: the image's command.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -65,20 +81,26 @@ pub struct JobRequest {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
     /// Processes only. TCP ports that other tasks can reach through the service name. The ports of `ready` and `health`
-    /// are always exposed. Default: none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// are always exposed. With `"auto"`, the node chooses a free port and passes it in `STARLING_PORT`. Default: none.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "sizing::read_ports",
+        serialize_with = "sizing::write_ports"
+    )]
+    #[schema(value_type = Vec<sizing::ExposedPort>)]
     pub expose: Vec<u16>,
     /// TCP ports of the task that receive the client's address in a PROXY protocol version 2 header. Applies to
     /// connections through the service name or `publish`, not through `ports`. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxy_protocol: Vec<u16>,
     /// Containers and virtual machines. Node ports to forward to the task: `[ADDRESS:]NODE_PORT:TASK_PORT[/udp]`, where
-    /// `ADDRESS` is an IPv4 address of the node. Default: none.
+    /// `ADDRESS` is an IPv4 address of the node. For a container, a `NODE_PORT` of 0 takes a free port. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<String>,
     /// Ingress routes: `HOST=PORT` or `HOST/PATH=PORT`. Nodes started with `--ingress` route matching requests to that
-    /// port of a ready task. `=PORT` defaults to the port of `ready`, or else to the only TCP port in `ports`. Takes a
-    /// string or a list. Default: none.
+    /// port of a ready task. `=PORT` defaults to the `"auto"` port of `expose`, the port of `ready`, or the only TCP
+    /// port in `ports`. Takes a string or a list. Default: none.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
@@ -164,12 +186,15 @@ pub struct JobRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// CPU limit per task, in cores (`2`, `0.5`) or millicores (`500m`). It is also reserved, unless `request` sets a
-    /// smaller amount. Default: `100m` reserved, no limit.
+    /// smaller amount. With `"auto"` or a range such as `"0.1..4"`, the cluster chooses the reservation, and the end of
+    /// the range is the limit. Default: `"auto"` with `target`, except for virtual machines, gangs and jobs with
+    /// `request.cpu`; otherwise `100m` reserved, no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Quantity>,
     /// Memory limit per task, in bytes or with a unit (`64MiB`, `1G`). It is also reserved, unless `request` sets a
     /// smaller amount. For a virtual machine this is the guest memory, and another 256 MiB is reserved for the
-    /// hypervisor. Default: no reservation or limit; `256MiB` for virtual machines.
+    /// hypervisor. With `"auto"` or a range such as `"64MiB..2GiB"`, the cluster chooses the reservation, and the end
+    /// of the range is the limit. Default: no reservation or limit; `256MiB` for virtual machines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Quantity>,
     /// Disk space to reserve per task, in bytes or with a unit (`10GiB`). Default: no reservation.
@@ -240,10 +265,20 @@ pub struct JobRequest {
     /// restarted on another node, unless it also sets `max_slowdown`. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_slowdown: Option<f64>,
-    /// Prometheus counter that reports a task's progress, so that the cluster can measure its speed while it runs.
-    /// Default: none; tasks can also report progress through `STARLING_PROGRESS`.
+    /// Source and total of a task's progress, so that the cluster can measure its speed while it runs. Default: none;
+    /// tasks can also report progress through `STARLING_PROGRESS`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<sizing::ProgressRequest>)]
     pub progress: Option<MetricRequest>,
+    /// The key `progress.total`.
+    #[serde(skip)]
+    pub progress_total: Option<f64>,
+    /// The key `progress.pipe`.
+    #[serde(skip)]
+    pub progress_pipe: bool,
+    /// The key `progress.file`.
+    #[serde(skip)]
+    pub progress_file: Option<String>,
     /// Gives each task a fencing token in the file named by `STARLING_TOKEN_FILE`. A shared store can use the token to
     /// reject writes from other instances of the task. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -402,7 +437,7 @@ pub struct HealthRequest {
     /// the image's check. Not available for virtual machines. Default: the image's check, if any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub test: Vec<String>,
-    /// TCP port to probe, as seen inside the task. Default: none.
+    /// TCP port to probe, as seen inside the task. Default without `test`: the `"auto"` port of `expose`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     /// Path of an HTTP request to `port`. A status from 200 to 399 passes. Default: none; a TCP connection passes.

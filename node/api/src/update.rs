@@ -13,7 +13,7 @@ pub struct ReadyRequest {
     /// connection passes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
-    /// TCP port to probe, as seen inside the task. Either `port` or `command` is required.
+    /// TCP port to probe, as seen inside the task. Default without `command`: the `"auto"` port of `expose`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     /// Program and arguments to run inside the task, as the task's user. Exit code 0 passes. Not available for virtual

@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use clap::{ArgGroup, Args};
 use starling_api::{
     Client, FileRequest, JobPriority, JobRequest, OverlapPolicy, PartitionPolicy, PullPolicy,
-    Quantity, ReconcilePolicy, RestartPolicy, RunsOn, Submitted, VmRequest,
+    Quantity, ReconcilePolicy, RestartPolicy, RunsOn, Submitted, TargetRequest, TaskCount,
+    VmRequest,
 };
 use starling_jobfile::compose;
 use starling_spec::CopyPolicy;
@@ -26,6 +27,9 @@ Examples:
 
   Run a container as a service:
     starling run --name web --image nginx:1.27 --port 8080:80 --restart always
+
+  Let the cluster choose the size and count that answer 95% of requests within 200 ms:
+    starling run --name web --image nginx:1.27 --publish web.lan=80 --restart always --target p95=200ms --count 1..8
 
   Upload a file and download the result:
     starling run --file data.csv --collect sorted.csv -- sort -o sorted.csv data.csv
@@ -51,22 +55,16 @@ pub struct RunArgs {
     /// Workload class under which the job's performance is learned [default: derived from the program and the name]
     #[arg(long)]
     class: Option<String>,
-    /// Number of tasks
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 1,
-        allow_negative_numbers = true
-    )]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    count: u32,
-    /// CPU limit and default reservation per task, in cores (2, 0.5) or millicores (500m) [default: 100m reserved, no
-    /// limit]
-    #[arg(long, value_name = "CPU", allow_negative_numbers = true, value_parser = values::cpu)]
+    /// Number of tasks, or a range (2..8) in which --target chooses
+    #[arg(long, value_name = "N", default_value = "1", allow_negative_numbers = true, value_parser = values::count)]
+    count: TaskCount,
+    /// CPU limit and default reservation per task, in cores (2, 0.5) or millicores (500m); with `auto` or a range
+    /// (0.1..4), the cluster chooses [default: auto with --target; otherwise 100m reserved, no limit]
+    #[arg(long, value_name = "CPU", allow_negative_numbers = true, value_parser = values::cpu_or_range)]
     cpu: Option<Quantity>,
-    /// Memory limit and default reservation per task (64MiB, 1G); the guest memory of a virtual machine [default: no
-    /// limit; 256MiB for a virtual machine]
-    #[arg(long, value_name = "SIZE", allow_negative_numbers = true, value_parser = values::memory)]
+    /// Memory limit and default reservation per task (64MiB, 1G); the guest memory of a virtual machine; with `auto` or
+    /// a range (64MiB..2GiB), the cluster chooses [default: no limit; 256MiB for a virtual machine]
+    #[arg(long, value_name = "SIZE", allow_negative_numbers = true, value_parser = values::memory_or_range)]
     memory: Option<Quantity>,
     /// Disk space to reserve per task (10GiB) [default: none]
     #[arg(long, value_name = "SIZE", allow_negative_numbers = true, value_parser = values::disk)]
@@ -139,6 +137,10 @@ pub struct RunArgs {
     /// Forward a node port to a container or virtual machine: [ADDRESS:]NODE_PORT:TASK_PORT[/udp]; may be repeated
     #[arg(long = "port", value_name = "PORTS", requires = "inside", value_parser = values::port)]
     ports: Vec<String>,
+    /// TCP port on which a process accepts connections; with `auto`, the node chooses one and passes it in
+    /// STARLING_PORT; may be repeated
+    #[arg(long, value_name = "PORT", conflicts_with = "inside", value_parser = values::exposed)]
+    expose: Vec<u16>,
     #[command(flatten)]
     submitting: Submitting,
     /// Program and arguments, run without a shell. Optional with --image; not allowed with --vm or --kernel
@@ -150,6 +152,8 @@ pub struct RunArgs {
     command: Vec<String>,
     // These come last: the help heading of a flattened struct also applies to the fields after it.
     #[command(flatten)]
+    targets: TargetArgs,
+    #[command(flatten)]
     sharing: SharingArgs,
     #[command(flatten)]
     container: ContainerArgs,
@@ -159,6 +163,22 @@ pub struct RunArgs {
     schedule: ScheduleArgs,
     #[command(flatten)]
     connect: Connect,
+}
+
+/// Flags by which the cluster chooses the size and count of tasks.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Performance targets")]
+struct TargetArgs {
+    /// Performance to reach: p95=200ms (latency through the ingress), rate=500 (progress per second) or finish=2h
+    #[arg(long, value_name = "KIND=VALUE", value_parser = values::target)]
+    target: Option<TargetRequest>,
+    /// Source of a task's progress: a file that it reads from start to end (file=in.tar), or the amounts that it writes
+    /// to STARLING_PROGRESS, with a known sum (total=1200) or without (pipe)
+    #[arg(long, value_name = "SOURCE", value_parser = values::progress)]
+    progress: Option<values::Progress>,
+    /// Stop a service's tasks after this idle time (15m); the next connection starts them again [default: never]
+    #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = values::sleep_after)]
+    sleep_after: Option<Quantity>,
 }
 
 /// Flags by which a job shares the cluster with others.
@@ -335,6 +355,7 @@ pub(crate) async fn run(args: RunArgs) -> Result<ExitCode, CliError> {
 
 impl RunArgs {
     fn into_request(self) -> JobRequest {
+        let progress = self.targets.progress.unwrap_or_default();
         let mut request = JobRequest {
             name: self.name,
             project: self.project,
@@ -346,7 +367,11 @@ impl RunArgs {
             near: self.sharing.near,
             apart: self.sharing.apart,
             max_unavailable: self.sharing.max_unavailable,
-            count: self.count,
+            count: self.count.min,
+            max_count: self.count.max,
+            target: self.targets.target,
+            sleep_after: self.targets.sleep_after,
+            expose: self.expose,
             image: self.container.image,
             pull: self.container.pull,
             entrypoint: self.container.entrypoint.map(|program| vec![program]),
@@ -373,7 +398,9 @@ impl RunArgs {
             reconcile: self.reconcile,
             replace_after: self.replace_after,
             max_slowdown: self.max_slowdown,
-            progress: None,
+            progress_pipe: progress.pipe,
+            progress_total: progress.total,
+            progress_file: progress.file,
             fence: self.fence.then_some(true),
             files: self.files.into_iter().map(FileRequest::Short).collect(),
             collect: self.collect,

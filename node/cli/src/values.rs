@@ -6,7 +6,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
-use starling_api::{ApiError, Quantity};
+use starling_api::quantity::AUTO;
+use starling_api::{ApiError, Quantity, TargetRequest, TaskCount};
 use starling_placement::Constraint;
 use starling_units::parse_duration;
 
@@ -146,6 +147,7 @@ pub fn label(text: &str) -> Result<(String, String), String> {
         "processes",
         "services",
         starling_spec::labels::NOTIFY,
+        starling_spec::labels::INGRESS,
         starling_spec::labels::CONTAINER_NAMES,
     ];
     if own.contains(&key) {
@@ -203,6 +205,65 @@ pub(crate) fn cpu(text: &str) -> Result<Quantity, String> {
 /// An amount of memory.
 pub(crate) fn memory(text: &str) -> Result<Quantity, String> {
     checked(text, |amount| amount.memory("--memory").map(drop))
+}
+
+/// An amount of CPU, a range or `auto`.
+pub(crate) fn cpu_or_range(text: &str) -> Result<Quantity, String> {
+    let range = starling_request::cpu_range(Some(&text.into())).map_err(with_remedy)?;
+    range.map_or_else(|| cpu(text), |_| Ok(text.into()))
+}
+
+/// An amount of memory, a range or `auto`.
+pub(crate) fn memory_or_range(text: &str) -> Result<Quantity, String> {
+    let range = starling_request::memory_range(Some(&text.into())).map_err(with_remedy)?;
+    range.map_or_else(|| memory(text), |_| Ok(text.into()))
+}
+
+/// A number of tasks or a range.
+pub(crate) fn count(text: &str) -> Result<TaskCount, String> {
+    text.parse().map_err(with_remedy)
+}
+
+/// A performance target.
+pub(crate) fn target(text: &str) -> Result<TargetRequest, String> {
+    let target = text.parse().map_err(with_remedy)?;
+    starling_request::target_from_request(&target).map_err(with_remedy)?;
+    Ok(target)
+}
+
+/// The source of a task's progress.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Progress {
+    pub(crate) pipe: bool,
+    pub(crate) total: Option<f64>,
+    pub(crate) file: Option<String>,
+}
+
+/// `pipe`, `total=UNITS` or `file=PATH`.
+pub(crate) fn progress(text: &str) -> Result<Progress, String> {
+    let invalid = || "use, for example, total=1200, file=in.tar or pipe".to_owned();
+    let mut progress = Progress::default();
+    match text.split_once('=') {
+        Some(("total", total)) => {
+            let total = total.parse().ok().filter(|total: &f64| total.is_finite());
+            progress.total = Some(total.ok_or_else(invalid)?);
+        }
+        Some(("file", file)) => progress.file = Some(file.to_owned()),
+        None if text == "pipe" => progress.pipe = true,
+        _ => return Err(invalid()),
+    }
+    Ok(progress)
+}
+
+/// The idle time after which a service sleeps.
+pub(crate) fn sleep_after(text: &str) -> Result<Quantity, String> {
+    checked(text, |amount| amount.long_millis("--sleep-after").map(drop))
+}
+
+/// A port, or `auto` for 0.
+pub(crate) fn exposed(text: &str) -> Result<u16, String> {
+    let port = if text == AUTO { "0" } else { text }.parse();
+    port.map_err(|_| format!("expected a port from 1 to 65535, or `{AUTO}`"))
 }
 
 /// An amount of disk.
@@ -289,14 +350,12 @@ fn checked(
     check: impl Fn(&Quantity) -> Result<(), ApiError>,
 ) -> Result<Quantity, String> {
     let amount = Quantity::from(text);
-    match check(&amount) {
-        Ok(()) => Ok(amount),
-        Err(error) => Err(format!(
-            "{}; {}",
-            error.message,
-            error.remedy.unwrap_or_default()
-        )),
-    }
+    check(&amount).map_err(with_remedy)?;
+    Ok(amount)
+}
+
+fn with_remedy(error: ApiError) -> String {
+    format!("{}; {}", error.message, error.remedy.unwrap_or_default())
 }
 
 /// A duration.

@@ -125,6 +125,8 @@ pub enum PeerRequest {
     Allocations,
     /// Rebalances one or all of the services that the node acts for: `Vec<ImbalanceView>`.
     Rebalance(Option<JobId>),
+    /// Wakes an owned service, or keeps it awake: `()`. Since version 9, as are those below.
+    Wake(JobId),
 }
 
 /// A request to a node that stores a volume's data.

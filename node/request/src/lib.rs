@@ -15,6 +15,7 @@ mod project;
 mod publish;
 mod schedule;
 mod sharing;
+mod sizing;
 mod update;
 mod vm;
 
@@ -24,16 +25,19 @@ use starling_api::{
 };
 use starling_placement::{Constraint, Resources};
 use starling_spec::job::{DEFAULT_CPU, DEFAULT_GRACE_MS, Partition, Reconcile};
+use starling_spec::sizing::{AUTO_CPU, AUTO_MEMORY};
 use starling_spec::vm::DEFAULT_VM_GRACE_MS;
-use starling_spec::{JobSpec, Metric, Restart, Sharing, SpecError, Vm};
+use starling_spec::{JobSpec, Metric, Restart, Sharing, Sizing, SpecError, Vm};
 
 use crate::container::ContainerFields;
 use crate::schedule::ScheduleFields;
 use crate::sharing::SharingFields;
+use crate::sizing::SizingFields;
 
 pub use project::{amount, project_settings};
 pub use schedule::fill_in_time_zone;
 pub use sharing::priority_view;
+pub use sizing::{cpu_range, memory_range, target_from_request};
 
 /// Maximum length of a job name, in bytes.
 pub const MAX_NAME: usize = 128;
@@ -56,6 +60,9 @@ pub fn spec_from_request(request: JobRequest) -> Result<JobSpec, ApiError> {
         project,
         class,
         count,
+        max_count,
+        target,
+        sleep_after,
         command,
         image,
         pull,
@@ -112,6 +119,9 @@ pub fn spec_from_request(request: JobRequest) -> Result<JobSpec, ApiError> {
         replace_after,
         max_slowdown,
         progress,
+        progress_pipe,
+        progress_total,
+        progress_file,
         fence,
         files,
         collect,
@@ -124,8 +134,10 @@ pub fn spec_from_request(request: JobRequest) -> Result<JobSpec, ApiError> {
         ready,
         update,
     } = request;
+    let ranges = (cpu_range(cpu.as_ref())?, memory_range(memory.as_ref())?);
+    let cpu = cpu.filter(|_| ranges.0.is_none());
     let mut shared = SharedFields {
-        memory,
+        memory: memory.filter(|_| ranges.1.is_none()),
         pids,
         volumes,
         ports,
@@ -264,10 +276,12 @@ pub fn spec_from_request(request: JobRequest) -> Result<JobSpec, ApiError> {
         replaces: None,
         after: parse::after(&after)?,
         sharing: Sharing::default(),
+        sizing: Sizing::default(),
         key: String::new(),
         original: None,
     };
     spec.sharing.each_node = on == Some(RunsOn::EachNode) && spec.schedule.is_none();
+    let reservation = request.clone().unwrap_or_default();
     let sharing = SharingFields {
         request,
         resources,
@@ -279,6 +293,15 @@ pub fn spec_from_request(request: JobRequest) -> Result<JobSpec, ApiError> {
         max_unavailable,
     };
     sharing::apply(sharing, &mut spec)?;
+    let sizing = SizingFields {
+        target,
+        max_count,
+        sleep_after,
+        progress_pipe,
+        progress_total,
+        progress_file,
+    };
+    sizing::apply(sizing, ranges, &reservation, &mut spec)?;
     publish::fill_in(&mut spec);
     spec.check().map_err(from_spec_error)?;
     Ok(spec)
@@ -326,6 +349,7 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
         update,
         after,
         sharing,
+        sizing,
         // Set on submission or by the cluster, not requested.
         attached: _,
         run_of: _,
@@ -343,6 +367,16 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
         apart,
         max_unavailable,
     } = sharing::into_request(spec);
+    let SizingFields {
+        target,
+        max_count,
+        sleep_after,
+        progress_pipe,
+        progress_total,
+        progress_file,
+    } = sizing::into_request(sizing);
+    let cpu_range = sizing.cpu.map(|it| sizing::range_text(it, AUTO_CPU, "m"));
+    let memory_range = (sizing.memory).map(|it| sizing::range_text(it, AUTO_MEMORY, ""));
     let bytes = |bytes: u64| (bytes > 0).then(|| Quantity::Text(bytes.to_string()));
     let (restart, attempts) = match restart {
         Restart::Never => (None, None),
@@ -419,11 +453,14 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
         name: (!name.is_empty()).then(|| name.clone()),
         project: (!project.is_empty()).then(|| project.clone()),
         class: (!class.is_empty()).then(|| class.clone()),
-        count: *count,
+        count: sizing.count.map_or(*count, |range| range.min),
+        max_count,
+        target,
+        sleep_after,
         env: env.clone(),
         dir: dir.clone(),
         user: user.clone(),
-        cpu: cpu_limit.map(|cpu| format!("{cpu}m").into()),
+        cpu: cpu_range.or_else(|| cpu_limit.map(|cpu| format!("{cpu}m").into())),
         disk: bytes(need.disk),
         request,
         resources,
@@ -446,6 +483,9 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
                 port: *port,
                 path: (!path.is_empty()).then(|| path.clone()),
             }),
+        progress_pipe,
+        progress_total,
+        progress_file,
         fence: fence.then_some(true),
         files: files.iter().map(files::into_request).collect(),
 
@@ -463,7 +503,7 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
         grace: (*grace_ms != grace).then(|| format!("{grace_ms}ms").into()),
         command: command.clone(),
         vm,
-        memory,
+        memory: memory_range.or(memory),
         pids,
         volumes,
         ports,

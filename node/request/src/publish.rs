@@ -11,8 +11,11 @@ pub(crate) fn from_request(names: &[String]) -> Result<Vec<Publish>, ApiError> {
     names.collect::<Result<_, _>>().map_err(from_spec_error)
 }
 
-/// Sets omitted ports to the readiness port, or else to the job's only TCP port.
+/// Sets omitted ports to the readiness port, or else to the job's only TCP port. With a dynamic port, they mean that.
 pub(crate) fn fill_in(spec: &mut JobSpec) {
+    if spec.expose.contains(&0) {
+        return;
+    }
     let checked = spec.ready.as_ref().map(|ready| ready.port);
     let mut forwarded = spec
         .ports()

@@ -105,10 +105,12 @@ pub(crate) fn into_request(spec: &JobSpec) -> SharingFields {
         ..
     } = spec.sharing.clone();
     let (need, mut request) = (spec.need, Reservation::default());
-    if need.cpu != spec.cpu_limit.unwrap_or(DEFAULT_CPU) {
+    let is_specified = need.cpu != spec.cpu_limit.unwrap_or(DEFAULT_CPU)
+        || crate::sizing::defaults_to_auto(spec, spec.sizing.target.is_some());
+    if is_specified && spec.sizing.cpu.is_none() {
         request.cpu = Some(format!("{}m", need.cpu).into());
     }
-    if need.memory > 0 && Some(need.memory) != spec.memory_limit {
+    if need.memory > 0 && Some(need.memory) != spec.memory_limit && spec.sizing.memory.is_none() {
         request.memory = Some(need.memory.to_string().into());
     }
     let items = |amount| Quantity::Number(f64::from(amount) / f64::from(WHOLE));

@@ -16,6 +16,11 @@ name | pcv | ["job#"]
 project | pcv | ["project#"]
 class | pcv | ["class#"]
 count | pcv | [#]
+count | pcv | ["1..#", "#..100"] | {"restart": "always", "publish": "a.b=80", "target.p95": "1s"}
+target.p95 | pcv | ["#ms", #] | {"restart": "always", "publish": "a.b=80"}
+target.rate | pcv | [#, 0.#] | {"restart": "always", "progress.metric": "done", "progress.port": 80}
+target.finish | pc | ["#h"]
+sleep_after | pc | ["#m"] | {"restart": "always", "name": "web", "publish": "a.b=80"}
 command | pc | [["sleep", "#"], ["false"]]
 image | c | ["app:#", "other"]
 pull | c | ["never", "always"]
@@ -25,7 +30,9 @@ pids | pc | [#]
 volumes | p | [["db#"], ["db:copies=1,every=#m,lost_after=10m"]]
 volumes | c | [["/srv:/srv#:ro,create"], ["db:/db:lost=empty"], ["db:/db:copies=2,every=#m"]]
 services | p | [["shop/db#"]]
-expose | p | [[#]]
+expose | p | [[#], ["auto"]]
+ports | c | [["0:#"]]
+publish | p | ["app#.example.com"] | {"expose": ["auto"]}
 proxy_protocol | pcv | [[#]]
 ports | cv | [["90#:80"], ["8080:80", "127.0.0.1:#:53/udp"]]
 publish | pcv | [["app#.example.com/api=80"]]
@@ -81,7 +88,9 @@ env | pc | [{"KEY": "#"}]
 dir | pc | ["/work#"]
 user | pcv | ["user#"]
 cpu | pcv | ["#m", #]
+cpu | pc | ["0.5..#", "#.."]
 memory | pcv | ["#GiB"]
+memory | pc | ["auto", "64MiB..#GiB"]
 disk | pcv | ["#GiB"]
 request.cpu | pcv | ["1m"]
 request.memory | pc | ["#MiB"]
@@ -104,6 +113,9 @@ max_slowdown | pcv | [1.#]
 progress.metric | pcv | ["done#", "other"] | {"progress.port": 80}
 progress.port | pcv | [#, 80] | {"progress.metric": "done"}
 progress.path | pcv | ["/metrics#"] | {"progress.metric": "done", "progress.port": 80}
+progress.pipe | p | [true]
+progress.total | pcv | [#, 0.#]
+progress.file | pc | ["in#.tar"]
 fence | p | [true]
 files | pcv | [[{"hash": "HASH", "size": #, "dest": "a"}], [{"hash": "HASH", "size": #, "dest": "a", "mode": "700"}]]
 collect | pc | [["out#/*"]]
@@ -255,6 +267,32 @@ fn every_value_is_valid_and_changes_a_minimal_job() {
             }
             check_field(&request, &field);
         }
+    }
+}
+
+#[test]
+fn cpu_is_automatic_with_a_target_unless_it_is_specified_or_cannot_change() {
+    let target = json!({"rate": 1});
+    for (kind, mut request, is_auto) in [
+        ('p', json!({"cpu": "auto"}), true),
+        ('c', json!({"target": target}), true),
+        ('c', json!({"target": target, "cpu": 1}), false),
+        (
+            'c',
+            json!({"target": target, "request": {"cpu": 0.1}}),
+            false,
+        ),
+        ('c', json!({"target": target, "gang": true}), false),
+        ('v', json!({"target": target}), false),
+    ] {
+        let service = json!({"restart": "always", "progress": {"metric": "done", "port": 80}});
+        for table in [minimal(kind), service] {
+            let keys = table.as_object().unwrap().clone();
+            request.as_object_mut().unwrap().extend(keys);
+        }
+        let spec = convert(&request).unwrap();
+        assert_eq!(spec.sizing.cpu.is_some(), is_auto, "{request}");
+        assert_eq!(spec_from_request(request_from_spec(&spec)), Ok(spec));
     }
 }
 

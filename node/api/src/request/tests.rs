@@ -56,3 +56,30 @@ fn unknown_fields_are_refused_by_name() {
         .to_string();
     assert!(error.contains("cpus") && error.contains("`cpu`"), "{error}");
 }
+
+#[test]
+fn count_progress_and_expose_keep_their_forms_in_json() {
+    let toml =
+        "count = '2..8'\nexpose = ['auto', 80]\nprogress = { metric = 'm', port = 1, total = 9 }\n";
+    let request: JobRequest = toml::from_str(toml).unwrap();
+    assert_eq!((request.count, request.max_count), (2, Some(8)));
+    assert_eq!(request.expose, [0, 80]);
+    let json = serde_json::to_value(&request).unwrap();
+    let progress = serde_json::json!({"metric": "m", "port": 1, "total": 9.0});
+    let expected =
+        serde_json::json!({"count": "2..8", "expose": ["auto", 80], "progress": progress});
+    assert_eq!(json, expected);
+    assert_eq!(serde_json::from_value::<JobRequest>(json).unwrap(), request);
+    for (toml, part) in [
+        ("count = '2..'", "2..8"),
+        ("count = -1", "2..8"),
+        ("count = 1.5", "2..8"),
+        ("expose = ['any']", "auto"),
+        ("progress = {}", "`total`"),
+        ("progress = { port = 80, total = 1 }", "`metric`"),
+        ("target = '200ms'", "p95"),
+    ] {
+        let error = toml::from_str::<JobRequest>(toml).unwrap_err();
+        assert!(error.message().contains(part), "{toml}: {error}");
+    }
+}

@@ -387,6 +387,11 @@ pub fn event(engine: &Engine, at_ms: u64, event: &engine::Event) -> Event {
             EventKind::RunMissed,
             format!("scheduled run skipped: {detail}"),
         ),
+        Kind::TargetMissed
+        | Kind::TargetMet
+        | Kind::JobScaled
+        | Kind::JobAsleep
+        | Kind::JobAwake => (EventKind::JobUpdated, detail.clone()),
         Kind::VolumeMoved => (EventKind::VolumeMoved, detail.clone()),
         Kind::VolumeCopyOverdue => (EventKind::VolumeCopyOverdue, detail.clone()),
         Kind::VolumeDataLost => (EventKind::VolumeDataLost, detail.clone()),

@@ -19,6 +19,7 @@ pub(crate) mod read;
 mod routers;
 mod security;
 mod service;
+mod sizing;
 #[cfg(test)]
 mod tests;
 mod text;

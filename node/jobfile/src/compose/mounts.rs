@@ -32,21 +32,21 @@ pub(super) fn ports(node: &Node, warnings: &mut Warnings) -> Result<Vec<String>,
     Ok(ports)
 }
 
-/// Parses `[ADDRESS:]HOST_PORT:CONTAINER_PORT[/PROTOCOL]`. The ports may be ranges of equal length.
+/// Parses `[[ADDRESS:]HOST_PORT:]CONTAINER_PORT[/PROTOCOL]`. The ports may be ranges of equal length. Without a host
+/// port, the node chooses one.
 fn short_port(text: &str) -> Result<Vec<String>, String> {
     let (numbers, protocol) = match text.split_once('/') {
         Some((numbers, protocol)) => (numbers, format!("/{protocol}")),
         None => (text, String::new()),
     };
-    let Some((outside, inside)) = numbers.rsplit_once(':') else {
-        return Err(no_node_port(text));
-    };
+    let (outside, inside) = numbers.rsplit_once(':').unwrap_or(("", numbers));
     let (address, outside) = match outside.rsplit_once(':') {
         Some((address, outside)) => (format!("{address}:"), outside),
         None => (String::new(), outside),
     };
-    if outside.is_empty() {
-        return Err(no_node_port(text));
+    if ["", "0"].contains(&outside) {
+        let dynamic = |inside| format!("{address}0:{inside}{protocol}");
+        return Ok(range(inside)?.map(dynamic).collect());
     }
     let (outside, inside) = (range(outside)?, range(inside)?);
     if outside.len() != inside.len() {
@@ -56,12 +56,6 @@ fn short_port(text: &str) -> Result<Vec<String>, String> {
     Ok(pairs
         .map(|(outside, inside)| format!("{address}{outside}:{inside}{protocol}"))
         .collect())
-}
-
-fn no_node_port(text: &str) -> String {
-    format!(
-        "`{text}` has no host port, and random host ports are not supported; use HOST_PORT:CONTAINER_PORT"
-    )
 }
 
 fn range(text: &str) -> Result<std::ops::RangeInclusive<u16>, String> {
@@ -100,7 +94,7 @@ fn long_port(node: &Node, warnings: &mut Warnings) -> Result<String, Fault> {
     let Some(inside) = inside else {
         return Err(Fault::new(node.line, "the port has no `target`"));
     };
-    let outside = outside.ok_or_else(|| Fault::new(node.line, no_node_port(&inside)))?;
+    let outside = outside.unwrap_or_else(|| "0".to_owned());
     Ok(format!("{address}{outside}:{inside}{protocol}"))
 }
 

@@ -33,11 +33,11 @@ pub fn gathered(job: &JobRequest) -> Option<String> {
         let volume = text.parse::<Volume>().ok()?;
         (volume.is_named() && !volume.disposable).then_some(volume.source)
     });
-    let volume = retained.filter(|_| job.count > 1 && place(job).is_none())?;
+    let tasks = job.max_count.unwrap_or(job.count);
+    let volume = retained.filter(|_| tasks > 1 && place(job).is_none())?;
     Some(format!(
-        "its {} tasks share the volume `{volume}`, so they all run on the node that has it; add `lost=empty` after the \
-         container path to give each node its own volume",
-        job.count
+        "its {tasks} tasks share the volume `{volume}`, so they all run on the node that has it; add `lost=empty` after the \
+         container path to give each node its own volume"
     ))
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use starling_api::{JobRequest, PullPolicy, RestartPolicy, RunsOn, RuntimeRequest};
-use starling_spec::{After, Condition};
+use starling_spec::{After, Condition, Port};
 
 use super::build::{build, is_remote};
 use super::contents::Kind;
@@ -18,7 +18,7 @@ use super::read::{
 };
 use super::text::Variables;
 use super::yaml::{Fault, Key, Node, Value};
-use super::{env_file, routers, security};
+use super::{env_file, routers, security, sizing};
 use crate::desired_jobs::Build;
 
 /// Default for `stop_grace_period`.
@@ -132,6 +132,7 @@ pub(super) fn service<'a>(
     if let Some((key, node)) = last {
         field(&mut service, key, node, file_context, warnings)?;
     }
+    sizing::apply(&mut service.job, node)?;
     service.job.env = environment(variables, files, file_context, warnings)?;
     finish(&mut service, name, warnings)?;
     Ok(service)
@@ -187,14 +188,15 @@ fn finish(service: &mut Service<'_>, name: &Key, warnings: &mut Warnings) -> Res
         // A swap limit requires a memory limit.
         engine.memory_swap = None;
     }
-    if job.count > 1
-        && let Some(port) = job.ports.first()
+    let replicas = job.max_count.unwrap_or(job.count);
+    let is_fixed = |port: &&String| port.parse::<Port>().is_ok_and(|port| port.host != 0);
+    if replicas > 1
+        && let Some(port) = job.ports.iter().find(is_fixed)
     {
         warnings.push(Fault::new(
             name.line,
             format!(
-                "port {port} can be bound by one task per node, so {} replicas need as many nodes",
-                job.count
+                "port {port} can be bound by one task per node, so {replicas} replicas need as many nodes"
             ),
         ));
     }

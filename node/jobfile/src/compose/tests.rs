@@ -291,8 +291,8 @@ fn unsupported_keys_fail_with_their_line() {
             "host network",
         ),
         ("cap_add: [NET ADMIN]", 4, "cap_add"),
-        ("ports: [\"80\"]", 4, "HOST_PORT:CONTAINER_PORT"),
-        ("ports:\n      - target: 80", 5, "HOST_PORT:CONTAINER_PORT"),
+        ("x-target: {p99: 1s}", 4, "p95=200ms"),
+        ("x-count: 2..", 4, "2..8"),
         (
             "ports:\n      - {target: 80, published: 80, x: 1}",
             5,

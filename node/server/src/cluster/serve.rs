@@ -10,6 +10,7 @@ use starling_api::{
 use starling_core::convert::why::why;
 use starling_core::convert::{sharing, views};
 use starling_core::peer::{PeerRequest, VolumeRequest};
+use starling_engine::sizing::SizingCommand;
 use starling_engine::{Command, Engine, Job, Reply, Target};
 use starling_http::JobRef;
 use starling_net::{CallReply, IncomingCall};
@@ -133,6 +134,10 @@ async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
         PeerRequest::Projects => respond(reply, &local.read(sharing::projects).await).await,
         PeerRequest::Allocations => respond(reply, &local.read(sharing::allocations).await).await,
         PeerRequest::Rebalance(job) => respond(reply, &local.rebalance(job).await).await,
+        PeerRequest::Wake(job) => {
+            let woken = local.command(Command::Sizing(SizingCommand::Wake(job)));
+            respond(reply, &woken.await.map(drop)).await;
+        }
         PeerRequest::Leave => respond(reply, &local.leave().await).await,
         PeerRequest::MakeFaults(parts) => respond(reply, &local.faults.accept(parts)).await,
         PeerRequest::Faults => respond(reply, &Ok(local.faults.views())).await,

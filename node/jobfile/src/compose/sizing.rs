@@ -1,0 +1,121 @@
+//! The extension keys for performance targets, ranges and sleep.
+
+use starling_api::{ApiError, JobRequest, Quantity, TaskCount};
+
+use super::read::{boolean, map, memory, options, scalar, unknown};
+use super::yaml::{Fault, Node, Value};
+
+/// Applies a service's extension keys. They override the standard keys, which other tools read instead.
+pub(super) fn apply(job: &mut JobRequest, service: &Node) -> Result<(), Fault> {
+    let entries = map(service, "a service")?.iter();
+    for (key, node) in entries.filter(|(_, node)| !node.is_empty()) {
+        let invalid = |error: ApiError| Fault::new(node.line, error.to_string());
+        match key.text.as_str() {
+            "x-target" => {
+                let pairs = options(node, "`x-target`")?;
+                let pairs = pairs.map(|(key, node)| Ok(format!("{}={}", key.text, scalar(node)?)));
+                let [pair] = &pairs.collect::<Result<Vec<_>, Fault>>()?[..] else {
+                    let text = "`x-target` requires one of `p95`, `rate` and `finish`";
+                    return Err(Fault::new(node.line, text));
+                };
+                job.target = Some(pair.parse().map_err(invalid)?);
+            }
+            "x-count" => {
+                let count: TaskCount = scalar(node)?.parse().map_err(invalid)?;
+                (job.count, job.max_count) = (count.min, count.max);
+            }
+            "x-cpu" => {
+                job.cpu = Some(scalar(node)?.into());
+                job.request.iter_mut().for_each(|it| it.cpu = None);
+            }
+            "x-memory" => {
+                job.memory = Some(memory_range(node)?);
+                job.request.iter_mut().for_each(|it| it.memory = None);
+            }
+            "x-sleep-after" => job.sleep_after = Some(scalar(node)?.into()),
+            "x-progress" => progress(job, node)?,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Parses `auto` or a range, whose ends have the units of a Compose file.
+fn memory_range(node: &Node) -> Result<Quantity, Fault> {
+    let end = |text: &str| {
+        if ["", starling_api::quantity::AUTO].contains(&text) {
+            return Ok(text.to_owned());
+        }
+        let value = Value::Scalar(text.to_owned());
+        let size = memory(&Node { value, ..*node })?;
+        Ok(size.map(|size| size.to_string()).unwrap_or_default())
+    };
+    let ends: Result<Vec<_>, Fault> = scalar(node)?.split("..").map(end).collect();
+    Ok(ends?.join("..").into())
+}
+
+fn progress(job: &mut JobRequest, section: &Node) -> Result<(), Fault> {
+    let (mut metric, mut port, mut path) = (None, None, None);
+    for (key, node) in options(section, "`x-progress`")? {
+        let text = scalar(node)?;
+        let invalid = || Fault::new(node.line, format!("`{text}` is not a valid {}", key.text));
+        match key.text.as_str() {
+            "total" => job.progress_total = Some(text.parse().map_err(|_| invalid())?),
+            "port" => port = Some(text.parse().map_err(|_| invalid())?),
+            "pipe" => job.progress_pipe = boolean(node)?,
+            "file" => job.progress_file = Some(text),
+            "metric" => metric = Some(text),
+            "path" => path = Some(text),
+            other => return Err(unknown(key, node, &format!("x-progress.{other}"))),
+        }
+    }
+    job.progress = match (metric, port, path) {
+        (Some(metric), Some(port), path) => {
+            Some(starling_api::MetricRequest { metric, port, path })
+        }
+        (None, None, None) => None,
+        _ => {
+            let text = "a metric in `x-progress` requires both `metric` and `port`";
+            return Err(Fault::new(section.line, text));
+        }
+    };
+    Ok(())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use starling_request::spec_from_request;
+    use starling_spec::sizing::{AUTO_CPU, Bounds};
+    use starling_spec::{PerformanceTarget, Sizing};
+
+    use crate::compose::{Asked, parse};
+
+    #[test]
+    fn extension_keys_override_the_standard_ones() {
+        let text = "
+services:
+  web:
+    image: x
+    restart: always
+    ports: ['80', {target: 53, protocol: udp}]
+    x-publish: web.lan
+    x-target: {p95: 200ms}
+    x-count: 2..8
+    x-cpu: auto
+    x-memory: 64m..2g
+    x-sleep-after: 15m
+    deploy: {replicas: 3, resources: {reservations: {cpus: '1', memory: 1g}}}
+";
+        let mut file = parse("compose.yaml", text, Asked::default()).unwrap();
+        assert_eq!(file.warnings, [""; 0]);
+        let job = file.jobs.remove(0).job;
+        assert_eq!(job.ports, ["0:80", "0:53/udp"]);
+        let mut sizing = Sizing::default();
+        sizing.target = Some(PerformanceTarget::P95(200_000));
+        (sizing.count, sizing.cpu) = (Some(Bounds::new(2, Some(8))), Some(AUTO_CPU));
+        sizing.memory = Some(Bounds::new(64 << 20, Some(2 << 30)));
+        sizing.sleep_after_ms = Some(900_000);
+        assert_eq!(spec_from_request(job).unwrap().sizing, sizing);
+    }
+}

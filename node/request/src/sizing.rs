@@ -1,0 +1,161 @@
+//! Converts performance targets, ranges and `sleep_after`.
+
+use starling_api::quantity::AUTO;
+use starling_api::{ApiError, Quantity, Reservation, TargetRequest};
+use starling_spec::sizing::{AUTO_CPU, AUTO_MEMORY, Bounds};
+use starling_spec::{JobSpec, PerformanceTarget, Sizing};
+
+/// Maximum rate and total, in units of progress.
+const MAX_UNITS: f64 = 1e15;
+
+/// The request fields that only sizing reads.
+pub(crate) struct SizingFields {
+    pub(crate) target: Option<TargetRequest>,
+    pub(crate) max_count: Option<u32>,
+    pub(crate) sleep_after: Option<Quantity>,
+    pub(crate) progress_pipe: bool,
+    pub(crate) progress_total: Option<f64>,
+    pub(crate) progress_file: Option<String>,
+}
+
+/// Parses `auto`, `MIN..MAX` or `MIN..`. Returns `None` for a single amount.
+fn range<T: Copy + Ord>(
+    amount: Option<&Quantity>,
+    auto: Bounds<T>,
+    parse: impl Fn(&Quantity) -> Result<T, ApiError>,
+) -> Result<Option<Bounds<T>>, ApiError> {
+    let text = amount.map(ToString::to_string).unwrap_or_default();
+    let Some((min, max)) = text.split_once("..") else {
+        return Ok((text == AUTO).then_some(auto));
+    };
+    let end = |end: &str| (!end.trim().is_empty()).then(|| parse(&end.into()));
+    let min = end(min).transpose()?.unwrap_or(auto.min);
+    Ok(Some(Bounds::new(min, end(max).transpose()?)))
+}
+
+/// The range in `cpu`, in millicores. `None` for a single amount.
+pub fn cpu_range(cpu: Option<&Quantity>) -> Result<Option<Bounds<u32>>, ApiError> {
+    range(cpu, AUTO_CPU, |cpu| cpu.cpu_millis("cpu"))
+}
+
+/// The range in `memory`, in bytes. `None` for a single amount.
+pub fn memory_range(memory: Option<&Quantity>) -> Result<Option<Bounds<u64>>, ApiError> {
+    range(memory, AUTO_MEMORY, |memory| memory.memory("memory"))
+}
+
+/// The value of `cpu` or `memory` that specifies a range.
+pub(crate) fn range_text<T: Copy + Ord + ToString>(
+    range: Bounds<T>,
+    auto: Bounds<T>,
+    unit: &str,
+) -> Quantity {
+    let end = |end: T| end.to_string() + unit;
+    let max = range.max.map(end).unwrap_or_default();
+    match range == auto {
+        true => AUTO.into(),
+        false => format!("{}..{max}", end(range.min)).into(),
+    }
+}
+
+/// Converts units of progress to thousandths.
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+fn thousandths(field: &str, units: f64) -> Result<u64, ApiError> {
+    if !(0.001..=MAX_UNITS).contains(&units) {
+        let problem = format!("{units} is out of range");
+        return Err(ApiError::invalid(field, problem, "use 0.001 to 1e15"));
+    }
+    Ok((units * 1e3).round() as u64)
+}
+
+#[allow(clippy::cast_precision_loss)]
+fn units(thousandths: u64) -> f64 {
+    thousandths as f64 / 1e3
+}
+
+/// Validates a target.
+pub fn target_from_request(target: &TargetRequest) -> Result<PerformanceTarget, ApiError> {
+    Ok(match (&target.p95, target.rate, &target.finish) {
+        (Some(time), None, None) => PerformanceTarget::P95(time.long_millis("target.p95")? * 1_000),
+        (None, Some(rate), None) => PerformanceTarget::Rate(thousandths("target.rate", rate)?),
+        (None, None, Some(time)) => PerformanceTarget::Finish(time.long_millis("target.finish")?),
+        _ => {
+            let remedy = "specify one of `p95`, `rate` and `finish`";
+            return Err(ApiError::invalid("target", "a job has one target", remedy));
+        }
+    })
+}
+
+fn target_into_request(target: PerformanceTarget) -> TargetRequest {
+    let mut request = TargetRequest::default();
+    match target {
+        PerformanceTarget::P95(micros) => request.p95 = Some(millis(micros.div_ceil(1_000))),
+        PerformanceTarget::Rate(rate) => request.rate = Some(units(rate)),
+        PerformanceTarget::Finish(ms) => request.finish = Some(millis(ms)),
+        _ => {}
+    }
+    request
+}
+
+fn millis(millis: u64) -> Quantity {
+    format!("{millis}ms").into()
+}
+
+/// Whether a job's CPU is `auto` unless it specifies `cpu` or `request.cpu`.
+pub(crate) fn defaults_to_auto(spec: &JobSpec, has_target: bool) -> bool {
+    has_target && spec.cpu_limit.is_none() && spec.vm.is_none() && !spec.sharing.gang
+}
+
+/// Applies the fields and the ranges of `cpu` and `memory` to an otherwise complete specification.
+pub(crate) fn apply(
+    fields: SizingFields,
+    (cpu, memory): (Option<Bounds<u32>>, Option<Bounds<u64>>),
+    request: &Reservation,
+    spec: &mut JobSpec,
+) -> Result<(), ApiError> {
+    let SizingFields {
+        target,
+        max_count,
+        sleep_after,
+        progress_pipe,
+        progress_total,
+        progress_file,
+    } = fields;
+    for (key, is_conflict) in [
+        ("cpu", cpu.is_some() && request.cpu.is_some()),
+        ("memory", memory.is_some() && request.memory.is_some()),
+    ] {
+        if is_conflict {
+            let problem = format!("the cluster chooses the reservation if `{key}` is not a number");
+            let remedy = format!("omit it; a range in `{key}` sets a minimum");
+            return Err(ApiError::invalid(
+                &format!("request.{key}"),
+                problem,
+                remedy,
+            ));
+        }
+    }
+    let is_auto = request.cpu.is_none() && defaults_to_auto(spec, target.is_some());
+    let sleep_after = sleep_after.map(|time| time.long_millis("sleep_after"));
+    let total = progress_total.map(|total| thousandths("progress.total", total));
+    let mut sizing = Sizing::default();
+    sizing.target = target.as_ref().map(target_from_request).transpose()?;
+    sizing.count = max_count.map(|max| Bounds::new(spec.count, Some(max)));
+    sizing.cpu = cpu.or_else(|| is_auto.then_some(AUTO_CPU));
+    sizing.memory = memory;
+    sizing.sleep_after_ms = sleep_after.transpose()?;
+    sizing.total = total.transpose()?;
+    (sizing.file, sizing.pipe) = (progress_file, progress_pipe);
+    spec.set_sizing(sizing);
+    Ok(())
+}
+
+pub(crate) fn into_request(sizing: &Sizing) -> SizingFields {
+    SizingFields {
+        target: sizing.target.map(target_into_request),
+        max_count: sizing.count.and_then(|count| count.max),
+        sleep_after: sizing.sleep_after_ms.map(millis),
+        progress_pipe: sizing.pipe,
+        progress_total: sizing.total.map(units),
+        progress_file: sizing.file.clone(),
+    }
+}
