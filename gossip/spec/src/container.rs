@@ -129,7 +129,7 @@ pub struct Port {
     /// The address to listen on. `None` listens on all addresses of the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,
-    /// The node's port.
+    /// The node's port. With 0 the node chooses a free port for each task.
     pub host: u16,
     /// The container's port.
     pub inside: u16,
@@ -373,7 +373,7 @@ impl FromStr for Port {
             SpecError::new(
                 "ports",
                 format!("`{shown}`: {problem}"),
-                "write [IPV4_ADDRESS:]NODE_PORT:TASK_PORT[/udp], for example `8080:80` or `127.0.0.1:5353:53/udp`",
+                "write [IPV4_ADDRESS:]NODE_PORT:TASK_PORT[/udp], for example `8080:80` or `127.0.0.1:5353:53/udp`; NODE_PORT 0 chooses a free port",
             )
         };
         let (numbers, transport) = match text.split_once('/') {
@@ -398,7 +398,7 @@ impl FromStr for Port {
         };
         Ok(Self {
             address,
-            host: number(host)?,
+            host: if host == "0" { 0 } else { number(host)? },
             inside: number(inside)?,
             transport,
         })
@@ -486,6 +486,7 @@ mod tests {
         }
         for text in [
             "80:81",
+            "0:80",
             "1:65535/udp",
             "127.0.0.1:8080:80",
             "0.0.0.0:1:2/udp",
@@ -526,7 +527,6 @@ mod tests {
         for text in [
             "",
             "80",
-            "0:80",
             "80:0",
             "80:65536",
             "x:80",

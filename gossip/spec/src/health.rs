@@ -26,7 +26,8 @@ pub struct HealthCheck {
     /// `NONE`, `CMD` with a program and its arguments, or `CMD-SHELL` with a command line for the image's shell.
     #[serde(rename = "t", skip_serializing_if = "Vec::is_empty")]
     pub test: Vec<String>,
-    /// The port to probe instead of running a `test`, as seen by the task. 0 if unset.
+    /// The port to probe instead of running a `test`, as seen by the task. With 0 and no `test`, the dynamic
+    /// port of a process is probed.
     #[serde(rename = "p", skip_serializing_if = "is_no_port")]
     pub port: u16,
     /// The path of an HTTP request to `port`. If empty, a successful connection passes the check.

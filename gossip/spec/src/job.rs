@@ -21,6 +21,7 @@ use crate::publish::Publish;
 use crate::readiness::Readiness;
 use crate::schedule::{RunOf, Schedule};
 use crate::sharing::Sharing;
+use crate::sizing::Sizing;
 use crate::update::Update;
 use crate::vm::Vm;
 use crate::volume_copies::CopyPolicy;
@@ -130,7 +131,7 @@ pub struct JobSpec {
     /// The services that a process job connects to, as `JOB`, or `PROJECT/JOB` for another project.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
-    /// The TCP ports on which a process listens.
+    /// The TCP ports on which a process listens. 0 is a dynamic port, see [`JobSpec::has_dynamic_port`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub expose: Vec<u16>,
     /// The TCP ports whose connections start with a PROXY protocol header that identifies the client.
@@ -166,6 +167,9 @@ pub struct JobSpec {
     /// Priority, named resources and placement rules.
     #[serde(skip_serializing_if = "Sharing::is_default")]
     pub sharing: Sharing,
+    /// The performance target, and the ranges of size and count.
+    #[serde(skip_serializing_if = "Sizing::is_default")]
+    pub sizing: Sizing,
     /// Idempotency key of the submit request. Empty if there is none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub key: String,
@@ -245,6 +249,7 @@ impl JobSpec {
         let sharing = &self.sharing;
         let shares =
             sharing.gang || sharing.has_affinity() || self.priority() == Priority::BestEffort;
+        let is_dynamic = self.has_dynamic_port() || self.ports().iter().any(|port| port.host == 0);
         let of = |asked: bool, implied: fn() -> Constraint| asked.then(implied);
         let needs = |asked: bool, capability: Capability| asked.then(|| capability.constraint());
         let all = [
@@ -261,6 +266,8 @@ impl JobSpec {
             needs(!self.publish.is_empty(), Capability::ENDPOINTS),
             needs(!self.proxy_protocol.is_empty(), Capability::PROXY_PROTOCOL),
             needs(shares, Capability::SHARING),
+            needs(!self.sizing.is_default(), Capability::RESIZING),
+            needs(is_dynamic, Capability::DYNAMIC_PORTS),
         ];
         let resources = sharing.resources.iter();
         let resources = resources.map(|(name, amount)| items::constraint(name, *amount));

@@ -15,7 +15,7 @@ pub struct Metric {
     /// The counter's name.
     #[serde(rename = "n")]
     pub name: String,
-    /// The port on the task's node that serves the metrics over HTTP.
+    /// The port on the task's node that serves the metrics over HTTP. 0 is the dynamic port of a process.
     #[serde(rename = "p")]
     pub port: u16,
     /// The HTTP path. Empty means [`METRICS_PATH`].
@@ -33,7 +33,7 @@ impl Metric {
         }
     }
 
-    pub(crate) fn check(&self) -> Result<(), SpecError> {
+    pub(crate) fn check(&self, has_dynamic_port: bool) -> Result<(), SpecError> {
         let letter = |c: char| c.is_ascii_alphabetic() || c == '_' || c == ':';
         let name = &self.name;
         let named = name.starts_with(letter) && name.len() <= MAX_TEXT;
@@ -44,11 +44,11 @@ impl Metric {
                 "name a counter of completed work, for example requests_total",
             ));
         }
-        if self.port == 0 {
+        if self.port == 0 && !has_dynamic_port {
             return Err(SpecError::new(
                 "progress.port",
-                "the port is zero",
-                "specify the port on which the task serves its metrics",
+                "no port is specified",
+                "specify the port on which the task serves its metrics, or add `expose = [\"auto\"]`",
             ));
         }
         let path = self.path();

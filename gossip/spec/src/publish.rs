@@ -9,6 +9,8 @@ use crate::error::SpecError;
 
 /// The key in a job file.
 pub(crate) const FIELD: &str = "publish";
+/// The text form of port 0.
+const AUTO: &str = "auto";
 /// Maximum length of a host name and of one DNS label, in bytes.
 const MAX_HOST: usize = 253;
 const MAX_LABEL: usize = 63;
@@ -25,7 +27,8 @@ pub struct Publish {
     /// The path prefix, without a trailing slash. Empty matches every path.
     #[serde(rename = "u", skip_serializing_if = "String::is_empty")]
     pub path: String,
-    /// The port on which the task listens, as seen by the task. 0 if unspecified.
+    /// The port on which the task listens, as seen by the task. 0 if unspecified, which stands for the
+    /// dynamic port of a process.
     #[serde(rename = "p")]
     pub port: u16,
 }
@@ -42,8 +45,9 @@ impl FromStr for Publish {
         let shown: String = text.chars().take(120).collect();
         let (name, port) = match text.rsplit_once('=') {
             None => (text, 0),
+            Some((name, port)) if port.trim() == AUTO => (name, 0),
             Some((name, port)) => {
-                let port = port.trim().parse().ok().filter(|port| *port != 0);
+                let port = port.trim().parse().ok();
                 let port = port.ok_or_else(|| invalid(format!("`{shown}` has an invalid port")))?;
                 (name, port)
             }
@@ -63,7 +67,10 @@ impl FromStr for Publish {
 /// Formats the name in job file syntax.
 impl fmt::Display for Publish {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}={}", self.host, self.path, self.port)
+        match self.port {
+            0 => write!(f, "{}{}={AUTO}", self.host, self.path),
+            port => write!(f, "{}{}={port}", self.host, self.path),
+        }
     }
 }
 
@@ -124,18 +131,16 @@ mod tests {
             ("app.example.com=8080", "app.example.com", "", 8080),
             ("App.Example.com/api/ = 80", "app.example.com", "/api", 80),
             ("attic", "attic", "", 0),
+            ("attic=0", "attic", "", 0),
             ("a.b/x=y=1", "a.b", "/x=y", 1),
         ] {
             let read: Publish = text.parse().unwrap();
             assert_eq!((&*read.host, &*read.path, read.port), (host, path, port));
-            if port != 0 {
-                assert_eq!(read.to_string().parse::<Publish>().unwrap(), read);
-            }
+            assert_eq!(read.to_string().parse::<Publish>().unwrap(), read);
         }
         for text in [
             "",
             "a b=1",
-            "app=0",
             "app=http",
             "app=65536",
             "-a.b=1",

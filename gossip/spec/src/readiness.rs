@@ -10,7 +10,8 @@ pub const DEFAULT_SPAN_MS: u32 = 1_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Readiness {
-    /// The port on which the task listens, as seen by the task. 0 if the check is a command.
+    /// The port on which the task listens, as seen by the task. 0 if the check is a command, or uses the
+    /// dynamic port of a process.
     #[serde(rename = "p")]
     pub port: u16,
     /// The path of an HTTP request that must return a status from 200 to 399. If empty, a successful connection passes.

@@ -11,10 +11,22 @@ const MAX_LISTED: usize = 32;
 const MAX_NAME: usize = 256;
 
 impl JobSpec {
+    /// Whether each process gets a free port in `STARLING_PORT`, which a 0 in `expose` requests. Port 0 in `ready`,
+    /// `health`, `publish`, `progress` and `proxy_protocol` then stands for that port.
+    pub fn has_dynamic_port(&self) -> bool {
+        self.expose.contains(&0)
+    }
+
+    /// The entries of [`JobSpec::ports`] whose port on the node is not chosen by the node.
+    fn fixed_ports(&self) -> Vec<Port> {
+        let fixed = self.ports().iter().filter(|port| port.host != 0);
+        fixed.copied().collect()
+    }
+
     /// The ports that each task reserves on its node: [`JobSpec::ports`], and the ports of `expose`, `ready`, `health` and
-    /// `publish` if the task uses the node's network.
+    /// `publish` if the task uses the node's network. Dynamic ports never conflict, so they are omitted.
     pub fn reserved_ports(&self) -> Vec<Port> {
-        let mut ports = self.ports().to_vec();
+        let mut ports = self.fixed_ports();
         let container = self.container.as_deref();
         if self.vm.is_some() || container.is_some_and(|container| !container.runtime.host_network) {
             return ports;
@@ -41,7 +53,7 @@ impl JobSpec {
     pub fn required_ports(&self) -> Vec<Port> {
         let order = self.update.as_ref().map(|update| update.order);
         if self.replaces.is_some() && order == Some(Order::StartFirst) {
-            self.ports().to_vec()
+            self.fixed_ports()
         } else {
             self.reserved_ports()
         }
@@ -78,8 +90,8 @@ impl JobSpec {
             return service(format!("`{shown}` is not a valid service name"));
         }
         let port = |problem: String| {
-            let remedy =
-                "list the TCP ports on which a process listens, for example `expose = [8080]`";
+            let remedy = "list the TCP ports on which a process listens, for example `expose = [8080]`; with \
+                          `expose = [\"auto\"]` it gets a free port in STARLING_PORT";
             Err(SpecError::new("expose", problem, remedy))
         };
         if !self.expose.is_empty() && !is_process {
@@ -88,12 +100,14 @@ impl JobSpec {
                     .to_owned(),
             );
         }
-        if self.expose.len() > MAX_LISTED || self.expose.contains(&0) {
+        let dynamic = self.expose.iter().filter(|port| **port == 0).count();
+        if self.expose.len() > MAX_LISTED || dynamic > 1 {
             return port(format!(
-                "more than {MAX_LISTED} ports are listed, or a port is 0"
+                "more than {MAX_LISTED} ports are listed, or `auto` is listed twice"
             ));
         }
-        if self.proxy_protocol.len() > MAX_LISTED || self.proxy_protocol.contains(&0) {
+        let is_unknown = dynamic == 0 && self.proxy_protocol.contains(&0);
+        if self.proxy_protocol.len() > MAX_LISTED || is_unknown {
             return Err(SpecError::new(
                 "proxy_protocol",
                 format!("more than {MAX_LISTED} ports are listed, or a port is 0"),
@@ -110,6 +124,74 @@ impl JobSpec {
 mod tests {
     use super::*;
     use crate::container::Container;
+    use crate::{HealthCheck, Metric, Readiness};
+    use starling_placement::Capability;
+
+    #[test]
+    fn a_key_may_omit_its_port_only_if_the_process_has_a_dynamic_one() {
+        type Mutation = fn(&mut JobSpec);
+        let cases: [(&str, Mutation); 5] = [
+            ("ready.port", |s| {
+                s.ready = Some(Box::new(Readiness {
+                    path: "/up".into(),
+                    interval_ms: 1,
+                    timeout_ms: 1,
+                    ..Readiness::default()
+                }));
+            }),
+            ("health", |s| {
+                s.health = Some(Box::new(HealthCheck {
+                    path: "/up".into(),
+                    ..HealthCheck::default()
+                }));
+            }),
+            ("publish", |s| s.publish = vec!["a.lan".parse().unwrap()]),
+            ("progress.port", |s| {
+                s.progress = Some(Box::new(Metric {
+                    name: "done".into(),
+                    ..Metric::default()
+                }));
+            }),
+            ("proxy_protocol", |s| s.proxy_protocol = vec![0]),
+        ];
+        for (field, mutate) in cases {
+            let mut spec = JobSpec {
+                command: vec!["serve".into()],
+                expose: vec![80],
+                ..JobSpec::default()
+            };
+            (spec.count, spec.attempts, spec.need.cpu) = (1, 1, 1);
+            mutate(&mut spec);
+            assert_eq!(spec.check().unwrap_err().field, field);
+            spec.expose.push(0);
+            assert_eq!(spec.check(), Ok(()), "{field}");
+        }
+    }
+
+    #[test]
+    fn dynamic_ports_are_not_reserved_and_need_a_node_that_assigns_them() {
+        let process = |expose: &[u16]| JobSpec {
+            expose: expose.to_vec(),
+            ..JobSpec::default()
+        };
+        let container = |ports: &[&str]| JobSpec {
+            container: Some(Box::new(Container {
+                ports: ports.iter().map(|port| port.parse().unwrap()).collect(),
+                ..Container::default()
+            })),
+            ..JobSpec::default()
+        };
+        for (spec, is_dynamic) in [
+            (process(&[80]), false),
+            (process(&[0, 80]), true),
+            (container(&["80:80"]), false),
+            (container(&["0:81", "80:80"]), true),
+        ] {
+            assert_eq!(spec.reserved_ports(), ["80:80".parse().unwrap()]);
+            let needed = Capability::DYNAMIC_PORTS.constraint();
+            assert_eq!(spec.implied_constraints().contains(&needed), is_dynamic);
+        }
+    }
 
     #[test]
     fn services_and_expose_apply_only_to_processes() {
@@ -124,7 +206,7 @@ mod tests {
             assert_eq!(error.field, "services", "{odd:?}");
         }
         assert_eq!(
-            spec(&[], &[0]).check_services().unwrap_err().field,
+            spec(&[], &[0, 0]).check_services().unwrap_err().field,
             "expose"
         );
         let proxied = JobSpec {

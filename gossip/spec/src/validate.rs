@@ -26,6 +26,7 @@ impl JobSpec {
         }
         self.check_after()?;
         self.check_sharing()?;
+        self.check_sizing()?;
         self.check_volumes()?;
         self.check_copies()?;
         self.check_services()?;
@@ -156,7 +157,7 @@ impl JobSpec {
             ));
         }
         if let Some(metric) = &self.progress {
-            metric.check()?;
+            metric.check(self.has_dynamic_port())?;
         }
         if self.replace_after_ms > MAX_REPLACE_AFTER_MS {
             return Err(SpecError::new(

@@ -23,7 +23,7 @@ impl Readiness {
             Err(SpecError::new(&field, problem, remedy))
         };
         match (self.port, self.command.is_empty()) {
-            (0, true) => {
+            (0, true) if !spec.has_dynamic_port() => {
                 return error(
                     "port",
                     "the check has neither a port nor a command",
@@ -39,7 +39,8 @@ impl Readiness {
             }
             _ => {}
         }
-        check_port("ready", self.port, &self.path, spec)?;
+        let port = self.command.is_empty().then_some(self.port);
+        check_port("ready", port, &self.path, spec)?;
         let bytes: usize = self.command.iter().map(String::len).sum();
         if self.command.first().is_some_and(String::is_empty)
             || bytes > MAX_TEST
@@ -76,14 +77,15 @@ impl HealthCheck {
     pub(crate) fn check_for(&self, spec: &JobSpec) -> Result<(), SpecError> {
         self.check()?;
         let is_container = spec.container.is_some();
-        if self.port == 0 && (self.test.len() < 2 || is_container || spec.vm.is_some()) {
+        let has_port = self.port != 0 || (self.test.is_empty() && spec.has_dynamic_port());
+        if !has_port && (self.test.len() < 2 || is_container || spec.vm.is_some()) {
             return Err(SpecError::new(
                 "health",
                 "the check has neither a port nor a usable test",
                 "specify a port (with `http` for an HTTP check) or a test; virtual machines support only a port",
             ));
         }
-        check_port("health", self.port, &self.path, spec)
+        check_port("health", has_port.then_some(self.port), &self.path, spec)
     }
 }
 
@@ -98,7 +100,7 @@ impl Publish {
         for (at, published) in all.iter().enumerate() {
             published.check_name()?;
             let Self { host, path, port } = published;
-            if *port == 0 {
+            if *port == 0 && !spec.has_dynamic_port() {
                 return Err(invalid(format!("no port is specified for {host}{path}")));
             }
             if all[..at]
@@ -111,7 +113,7 @@ impl Publish {
                     "remove the duplicate",
                 ));
             }
-            check_port(FIELD, *port, "", spec).map_err(|error| SpecError {
+            check_port(FIELD, Some(*port), "", spec).map_err(|error| SpecError {
                 field: FIELD.to_owned(),
                 ..error
             })?;
@@ -123,12 +125,12 @@ impl Publish {
 /// Validates the port and HTTP path on which a job's tasks are probed. `field` is the key to name in errors.
 pub(crate) fn check_port(
     field: &str,
-    port: u16,
+    port: Option<u16>,
     path: &str,
     spec: &JobSpec,
 ) -> Result<(), SpecError> {
     if !path.is_empty()
-        && (port == 0
+        && (port.is_none()
             || !path.starts_with('/')
             || path.len() > MAX_PATH
             || !path.chars().all(|c| c.is_ascii_graphic()))
@@ -139,8 +141,8 @@ pub(crate) fn check_port(
             "specify a port and a path that starts with a slash, for example /healthz",
         ));
     }
-    let is_forwarded = |led: &Port| led.inside == port && led.transport == Transport::Tcp;
-    let vm = spec.vm.as_ref().filter(|_| port != 0);
+    let is_forwarded = |led: &Port| Some(led.inside) == port && led.transport == Transport::Tcp;
+    let vm = spec.vm.as_ref().filter(|_| port.is_some());
     if vm.is_some_and(|vm| !vm.ports.iter().any(is_forwarded)) {
         return Err(SpecError::new(
             &format!("{field}.port"),
