@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use starling_api::{ApiError, Event, TaskState, WhyView, codes};
+use starling_engine::sizing::SizingInput;
 use starling_engine::{Command, CommandError, Engine, Reply};
-use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::clock::Dates;
 use crate::history::{History, Record};
@@ -30,6 +31,8 @@ pub(crate) type ReadFn = Box<dyn FnOnce(&Engine) + Send>;
 pub enum Request {
     Command(Command, oneshot::Sender<Result<Reply, CommandError>>),
     Read(ReadFn),
+    /// A measurement, which has no reply.
+    Measured(SizingInput),
     /// Shuts down the daemon and leaves its tasks running.
     End,
 }
@@ -52,6 +55,7 @@ pub struct Handle {
     pub events: EventLog,
     /// Whether the daemon restarts after shutting down.
     restarts: Arc<AtomicBool>,
+    task_changes: watch::Sender<()>,
 }
 
 impl Handle {
@@ -61,6 +65,7 @@ impl Handle {
             requests,
             events,
             restarts: Arc::default(),
+            task_changes: watch::Sender::new(()),
         };
         (handle, receiver)
     }
@@ -82,6 +87,23 @@ impl Handle {
         let (sender, receiver) = oneshot::channel();
         let read = Box::new(move |engine: &Engine| drop(sender.send(read(engine))));
         self.ask(Request::Read(read), receiver).await
+    }
+
+    /// Passes a measurement to the engine without waiting. It is dropped if the driver's queue is full, which loses
+    /// nothing because counters are cumulative.
+    pub fn measure(&self, input: SizingInput) {
+        let _ = self.requests.try_send(Request::Measured(input));
+    }
+
+    /// Signals that a task on this node was placed, started, became ready or unready, or is ending, or that a service
+    /// fell asleep or woke up. A later [`Handle::read`] sees the change. There may be thousands a second.
+    pub fn task_changes(&self) -> watch::Receiver<()> {
+        self.task_changes.subscribe()
+    }
+
+    /// The driver's side of [`Handle::task_changes`].
+    pub fn task_change_sender(&self) -> watch::Sender<()> {
+        self.task_changes.clone()
     }
 
     /// Shuts down the daemon once its state is on disk. Tasks keep running.

@@ -17,6 +17,9 @@ pub enum PortError {
     /// The task has no reachable address, and the port is not published.
     #[error("port {0} of the task is not published on its node; add it to `ports`")]
     NotPublished(u16),
+    /// The task has a dynamic port, but is not running.
+    #[error("the task has no dynamic port, because it has not started or has exited")]
+    NotAssigned,
 }
 
 /// How a port of a task is reached from its node.
@@ -33,9 +36,12 @@ enum At {
     Node(SocketAddr),
     /// A port at the task's own address, which the node may be unable to reach.
     Inside(u16),
+    /// An address of the node, and the task's port for which the node chooses one of its own.
+    Dynamic(Ipv4Addr, u16, Transport),
 }
 
 impl Port {
+    /// The route to a port as the task sees it. Port 0 is the dynamic port of a process.
     pub fn of(spec: &JobSpec, port: u16, transport: Transport) -> Self {
         let mut mapping = spec.ports().iter();
         let mapping =
@@ -47,12 +53,26 @@ impl Port {
             Some(mapping) => {
                 let address = mapping.address.filter(|address| !address.is_unspecified());
                 let address = address.unwrap_or(Ipv4Addr::LOCALHOST);
-                At::Node((address, mapping.host).into())
+                match mapping.host {
+                    0 => At::Dynamic(address, port, transport),
+                    host => At::Node((address, host).into()),
+                }
             }
             None if is_isolated => At::Inside(port),
+            None if port == 0 => At::Dynamic(Ipv4Addr::LOCALHOST, port, transport),
             None => At::Node((Ipv4Addr::LOCALHOST, port).into()),
         };
         let proxy_protocol = transport == Transport::Tcp && spec.proxy_protocol.contains(&port);
+        Self { at, proxy_protocol }
+    }
+
+    /// The route to the metrics of `progress`. Its port is one of the node, unless it is mapped to a dynamic port.
+    pub fn of_metrics(spec: &JobSpec, port: u16) -> Self {
+        let at = match Self::of(spec, port, Transport::Tcp).at {
+            at @ At::Dynamic(..) => at,
+            _ => At::Node((Ipv4Addr::LOCALHOST, port).into()),
+        };
+        let proxy_protocol = false;
         Self { at, proxy_protocol }
     }
 
@@ -72,6 +92,10 @@ impl Port {
     ) -> Result<SocketAddr, PortError> {
         match self.at {
             At::Node(at) => Ok(at),
+            At::Dynamic(address, inside, transport) => {
+                let port = executors.dynamic_port(key, inside, transport);
+                Ok((address, port.ok_or(PortError::NotAssigned)?).into())
+            }
             At::Inside(port) => {
                 let address = executors.address_of(key).await;
                 let address = address.ok_or(PortError::NotPublished(port))?;
@@ -93,7 +117,7 @@ impl Port {
 }
 
 /// The address at which other machines reach a task's port, if any. An unspecified IP address means all of the node's
-/// addresses.
+/// addresses. Port 0 means the task's [`Executors::dynamic_port`].
 pub fn from_outside(spec: &JobSpec, port: u16) -> Option<SocketAddr> {
     let mut mapping = spec.ports().iter();
     let mapping =
@@ -103,7 +127,7 @@ pub fn from_outside(spec: &JobSpec, port: u16) -> Option<SocketAddr> {
             mapping.address.unwrap_or(Ipv4Addr::UNSPECIFIED),
             mapping.host,
         ),
-        (None, At::Node(_)) => (Ipv4Addr::UNSPECIFIED, port),
+        (None, At::Node(_) | At::Dynamic(..)) => (Ipv4Addr::UNSPECIFIED, port),
         (None, At::Inside(_)) => return None,
     };
     (!at.0.is_loopback()).then(|| at.into())
@@ -120,6 +144,8 @@ mod tests {
         let local = |port| At::Node((Ipv4Addr::LOCALHOST, port).into());
         let process = JobSpec::default();
         assert_eq!(Port::of(&process, 8080, Transport::Tcp).at, local(8080));
+        let dynamic = |port| At::Dynamic(Ipv4Addr::LOCALHOST, port, Transport::Tcp);
+        assert_eq!(Port::of(&process, 0, Transport::Tcp).at, dynamic(0));
         let mut container = Container {
             ports: vec!["8000:80".parse().unwrap(), "53:53/udp".parse().unwrap()],
             ..Container::default()
@@ -148,6 +174,8 @@ mod tests {
             ..Container::default()
         };
         assert_eq!(outside(&mine, 80), None);
+        container.ports.push("0:81".parse().unwrap());
+        assert_eq!(of(&container, 81), dynamic(81));
         container.runtime.host_network = true;
         assert_eq!(of(&container, 53), local(53));
     }

@@ -13,12 +13,12 @@ use starling_runner::ExecError;
 use starling_runner::client::{ExecConfig, Processes, RunnerPid};
 use starling_runner::executor::Executor;
 use starling_runner::inside::{Dialogue, Inside};
-use starling_runner::launch::{Allocation, ExecEvent, Launch};
+use starling_runner::launch::{Allocation, ExecEvent, Launch, TaskLimits};
 use starling_runner::logs::Logs;
 use starling_runner::runner::Key;
 use starling_runner::task_pids::TaskPids;
 use starling_runner::vms::{self, Qemu};
-use starling_wire::{ContainerRuntime, Epoch, Outcome, TaskId, VmMonitor};
+use starling_wire::{ContainerRuntime, Epoch, Outcome, Port, TaskId, Transport, VmMonitor};
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::mpsc::error::TryRecvError;
 
@@ -26,6 +26,7 @@ use crate::containers::{Containers, ContainersConfig};
 use crate::devices::Devices;
 use crate::error::CommandError;
 use crate::freeze::{FreezeError, Freezer, Frozen};
+use crate::ports::DynamicPorts;
 
 /// The executors of a node.
 #[derive(Clone, Debug)]
@@ -38,6 +39,7 @@ pub struct Executors {
     inside: Inside,
     freezer: Freezer,
     devices: Arc<Devices>,
+    ports: Arc<DynamicPorts>,
 }
 
 /// The task events of both executors.
@@ -92,6 +94,7 @@ impl Executors {
         let running = held.iter().filter(|held| held.ended.is_none());
         let mut running: BTreeSet<Key> = running.map(|held| (held.task, held.epoch)).collect();
         running.extend(containers.running());
+        let ports = Arc::new(DynamicPorts::open(&config.dir, &running));
         let bounds = (config.logs_bytes, config.logs_tasks);
         let logs = Logs::open(&config.dir, bounds, running).await;
         let executors = Self {
@@ -102,6 +105,7 @@ impl Executors {
             inside,
             freezer,
             devices: Arc::default(),
+            ports,
         };
         let events = ExecEvents {
             processes: process_events,
@@ -148,6 +152,37 @@ impl Executors {
     /// Writes `token` to the token file of a process that was started with one.
     pub fn token(&self, task: TaskId, epoch: Epoch, token: Epoch) {
         self.processes.token(task, epoch, token);
+    }
+
+    /// Whether tasks can be resized. They cannot while a runner of an earlier version holds tasks.
+    pub fn can_resize(&self) -> bool {
+        self.processes.can_resize()
+    }
+
+    /// Changes the weight and the limits of a process or container that is running or starting. Never blocks.
+    pub fn resize(&self, key: (TaskId, Epoch), limits: TaskLimits) {
+        if self.containers.knows(key) {
+            self.containers.resize(key, limits);
+        } else {
+            self.processes.resize(key.0, key.1, limits);
+        }
+    }
+
+    /// The ports that this node has chosen for a task. The port inside a process is 0.
+    pub fn dynamic_ports(&self, key: (TaskId, Epoch)) -> Vec<Port> {
+        self.ports.of(key)
+    }
+
+    /// The port that this node has chosen for one port of a task.
+    pub fn dynamic_port(
+        &self,
+        key: (TaskId, Epoch),
+        inside: u16,
+        transport: Transport,
+    ) -> Option<u16> {
+        let mut ports = self.ports.of(key).into_iter();
+        let port = ports.find(|port| (port.inside, port.transport) == (inside, transport))?;
+        Some(port.host)
     }
 
     /// The current container runtime. Changes are reported as
@@ -267,6 +302,16 @@ impl Executors {
         self.qemu.as_ref().map(|qemu| qemu.facts.clone())
     }
 
+    /// Adds this node's ports, devices and QEMU to a launch.
+    fn prepare(&self, launch: &mut Launch) -> Result<(), Box<dyn std::error::Error>> {
+        self.ports.assign(launch)?;
+        match &mut launch.machine {
+            Some(machine) => machine.run_by(self.qemu.clone()),
+            None => self.devices.apply(launch)?,
+        }
+        Ok(())
+    }
+
     /// The executor of a started placement.
     fn of(&self, key: Key) -> &dyn Executor {
         if self.containers.knows(key) {
@@ -280,11 +325,7 @@ impl Executors {
 impl Executor for Executors {
     fn start(&self, mut launches: Vec<Launch>) {
         launches.retain_mut(|launch| {
-            if let Some(machine) = &mut launch.machine {
-                machine.run_by(self.qemu.clone());
-                return true;
-            }
-            let Err(error) = self.devices.apply(launch) else {
+            let Err(error) = self.prepare(launch) else {
                 return true;
             };
             // Stopping an unknown task reports it with this outcome.
@@ -316,6 +357,7 @@ impl Executor for Executors {
 
     fn acknowledge(&self, tasks: Vec<(TaskId, Epoch)>) {
         self.freezer.forget(&tasks);
+        tasks.iter().for_each(|key| self.ports.release(*key));
         self.logs.ended(tasks.clone());
         let is_container = |key: &Key| self.containers.knows(*key);
         let (containers, processes): (Vec<_>, Vec<_>) = tasks.into_iter().partition(is_container);

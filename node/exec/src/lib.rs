@@ -7,6 +7,7 @@ mod devices;
 mod error;
 mod executors;
 mod freeze;
+mod ports;
 
 use std::ffi::OsString;
 
@@ -22,8 +23,8 @@ pub use executors::{ExecEvents, Executors};
 pub use freeze::{FreezeError, Frozen};
 pub use starling_runner::{
     Allocation, CommandOutput, Dialogue, ExecConfig, ExecError, ExecEvent, Executor, InsideError,
-    Isolation, Launch, Machine, PASSABLE, Processes, Qemu, RunnerPid, Size, TaskPids, Typed,
-    UserError, become_owner, clear_groups, forward_port, group_number, has_systemd, logs,
+    Isolation, Launch, Machine, PASSABLE, Processes, Qemu, RunnerPid, Size, TaskLimits, TaskPids,
+    Typed, UserError, become_owner, clear_groups, forward_port, group_number, has_systemd, logs,
     monotonic, raise_open_files, runner_main, sense, start_for_owner, user_ids,
 };
 

@@ -26,7 +26,7 @@ const MAX_NICE: i32 = 19;
 /// An omitted argument of `mount`.
 const OMITTED: Option<&Path> = None;
 
-/// A task's CPU weight, priority and devices.
+/// A task's CPU weight, priority, port and devices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -37,6 +37,12 @@ pub struct Isolation {
     /// Whether the task gets only CPU time that no other task uses, and is killed first when memory runs out.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_best_effort: bool,
+    /// Whether the task may be resized. It then has its own control groups from its start.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_resizable: bool,
+    /// Whether a process gets a free port in `STARLING_PORT`.
+    #[serde(skip)]
+    pub has_dynamic_port: bool,
     /// The IDs of the task's items, by named resource. The executors derive the device files from them.
     #[serde(skip)]
     pub items: BTreeMap<String, Vec<String>>,
@@ -59,6 +65,8 @@ impl Isolation {
         Self {
             cpu_request: Some(spec.need.cpu),
             is_best_effort: spec.priority() == Priority::BestEffort,
+            is_resizable: !spec.sizing.is_default() && spec.vm.is_none(),
+            has_dynamic_port: spec.has_dynamic_port(),
             items: items.collect(),
             ..Self::default()
         }

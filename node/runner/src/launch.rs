@@ -68,6 +68,44 @@ pub struct Launch {
     pub note: Vec<u8>,
 }
 
+/// The new CPU weight and limits of a task that is resized in place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TaskLimits {
+    /// The CPU request in millicores, which is the task's weight under contention.
+    pub cpu_request: u32,
+    /// Hard CPU limit in millicores. `None` means unlimited.
+    pub cpu_limit: Option<u32>,
+    /// Hard memory limit in bytes. `None` means unlimited. A limit below the present one is ignored.
+    pub memory_limit: Option<u64>,
+}
+
+impl TaskLimits {
+    /// Creates the value from its fields.
+    pub const fn new(cpu_request: u32, cpu_limit: Option<u32>, memory_limit: Option<u64>) -> Self {
+        Self {
+            cpu_request,
+            cpu_limit,
+            memory_limit,
+        }
+    }
+
+    /// The single change that has the effect of `earlier` followed by this one.
+    #[must_use]
+    pub fn after(self, earlier: Option<Self>) -> Self {
+        let memory_limit = earlier.map_or(self.memory_limit, |it| self.raise(it.memory_limit));
+        Self {
+            memory_limit,
+            ..self
+        }
+    }
+
+    /// The memory limit that replaces the `present` one.
+    pub fn raise(self, present: Option<u64>) -> Option<u64> {
+        Some(present?.max(self.memory_limit?))
+    }
+}
+
 /// An event of a task or of its executor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExecEvent {
@@ -149,6 +187,13 @@ pub const SERVICE_LABEL: &str = "starling.keep-volumes";
 pub const REPLACES_LABEL: &str = "starling.replaces";
 
 impl Launch {
+    /// Resizes a task that has not started yet.
+    pub fn resize(&mut self, limits: TaskLimits) {
+        self.isolation.cpu_request = Some(limits.cpu_request);
+        self.cpu_limit = limits.cpu_limit;
+        self.memory_limit = limits.raise(self.memory_limit);
+    }
+
     /// Keeps the container's anonymous volumes for a later start of the task, or for a later version of its job. Has no
     /// effect if neither is possible.
     pub fn keep_anonymous_volumes(&mut self, spec: &JobSpec) {

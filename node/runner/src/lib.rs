@@ -52,7 +52,7 @@ pub use executor::Executor;
 pub use for_user::{become_owner, start_for_owner};
 pub use inside::{CommandOutput, Dialogue, Typed, forward_port};
 pub use isolation::Isolation;
-pub use launch::{Allocation, ExecEvent, Launch};
+pub use launch::{Allocation, ExecEvent, Launch, TaskLimits};
 pub use open_files::raise_open_files;
 pub use paths::PASSABLE;
 pub use runner::{clear_groups, group_number, runner_main, user_ids};

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use starling_wire::jobs::Progress;
 use starling_wire::{Epoch, Outcome, TaskId};
 
-use crate::launch::{Allocation, Launch};
+use crate::launch::{Allocation, Launch, TaskLimits};
 
 /// The protocol version.
 pub(crate) const VERSION: u8 = 1;
@@ -38,6 +38,8 @@ pub(crate) enum Request {
     Acknowledge(Vec<(TaskId, Epoch)>),
     /// Stop all tasks within this many milliseconds, then exit.
     Shutdown(u64),
+    /// Change a task's weight and limits. Sent only to a runner that has sent [`Event::CanResize`].
+    Resize(TaskId, Epoch, TaskLimits),
 }
 
 /// The runner's part of the daemon's configuration.
@@ -58,6 +60,8 @@ pub(crate) struct Settings {
     pub(crate) daemon_keeps_logs: bool,
     /// Whether tasks begin with a clean environment instead of the runner's.
     pub(crate) clean_environment: bool,
+    /// Whether the daemon can decode [`Event::CanResize`].
+    pub(crate) knows_resizing: bool,
 }
 
 impl Default for Settings {
@@ -70,6 +74,7 @@ impl Default for Settings {
             enter: Vec::new(),
             daemon_keeps_logs: false,
             clean_environment: false,
+            knows_resizing: false,
         }
     }
 }
@@ -90,6 +95,8 @@ pub(crate) enum Event {
     Ended(TaskId, Epoch, Outcome),
     /// A warning for the operator.
     Warning(String),
+    /// The runner can decode [`Request::Resize`]. Precedes [`Event::Ready`], if the hello asked for it.
+    CanResize,
 }
 
 /// Why a frame is invalid.

@@ -10,6 +10,7 @@ pub mod links;
 pub mod pressure;
 pub mod readiness;
 pub mod scrape;
+pub mod sensors;
 pub mod storage;
 pub mod task_rules;
 pub mod volume_data;

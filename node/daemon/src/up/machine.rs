@@ -5,21 +5,21 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use starling_api::NodeRef;
 use starling_api::text::report;
 use starling_cli::CliError;
 use starling_core::clock::Clock;
 use starling_core::identity::DataDir;
-use starling_engine::{CpuTime, HostSample, RecoveredTask};
+use starling_engine::RecoveredTask;
 use starling_exec::sense::Sensor;
 use starling_exec::{ExecEvents, Executors};
 use starling_http::{HttpConfig, Listeners};
 use starling_ingress::IngressListeners;
 use starling_net::{ClusterSecret, IncomingCall, Net, NetConfig, NetEvent};
-use starling_server::node::driver::Sensed;
+use starling_placement::Capability;
 use starling_server::node::pressure::SharedPressure;
+use starling_server::node::sensors::Sensors;
 use starling_server::node::task_rules::{TaskRules, TaskSettings};
 use starling_wire::{Ed25519, NodeStatic, Signer as _};
 use tokio::sync::mpsc;
@@ -31,10 +31,6 @@ use crate::service::GROUP;
 
 /// The default listen addresses.
 const LISTEN: [&str; 1] = ["/ip4/0.0.0.0/tcp/4310"];
-/// Interval between sensor readings.
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// CPU use, in millicores, above which the machine counts as busy.
-const BUSY_MILLICORES: u32 = 200;
 
 pub(super) struct Machine {
     pub(super) listeners: Listeners,
@@ -47,7 +43,7 @@ pub(super) struct Machine {
     pub(super) exec_events: ExecEvents,
     pub(super) fixed: NodeStatic,
     pub(super) files: starling_content::Store,
-    pub(super) samples: mpsc::Receiver<Sensed>,
+    pub(super) sensors: Sensors,
     pub(super) felt: Arc<SharedPressure>,
     pub(super) clock: Clock,
     pub(super) rules: TaskRules,
@@ -99,6 +95,13 @@ impl Machine {
         let mut fixed = facts::node_static(args, &host, capacity, network.net.listen_addrs());
         fixed.set_containers(executor.container_engine());
         fixed.set_vms(executor.vm_monitor());
+        if !executor.can_resize() {
+            fixed.labels.remove(Capability::RESIZING.label);
+            tracing::warn!(
+                "this node accepts no jobs with targets or automatic sizes, because its runner is from an earlier \
+                 version; to replace the runner, drain the node and stop the daemon for 15 seconds"
+            );
+        }
         resources::publish(devices.labels(), &mut fixed)
             .map_err(|error| CliError::Usage(error.to_string()))?;
         let executor = executor.with_devices(devices);
@@ -113,10 +116,7 @@ impl Machine {
             tracing::warn!(%error, "cannot start the contention probe; using only the sensors");
         }
         let clock = Clock::start(data.path());
-        let (sender, samples) = mpsc::channel(1);
-        let feeling = Arc::clone(&felt);
-        // The thread exits at its next reading after the receiver is dropped.
-        std::thread::spawn(move || sample(&mut sensor, &feeling, clock, &sender));
+        let sensors = Sensors::start(sensor, Arc::clone(&felt), clock);
         Ok(Self {
             listeners,
             doors,
@@ -130,7 +130,7 @@ impl Machine {
             exec_events,
             fixed,
             files,
-            samples,
+            sensors,
             felt,
             clock,
             rules,
@@ -177,39 +177,4 @@ async fn open_network(args: &UpArgs, admission: &Admission) -> Result<Network, C
 async fn open_files(dir: PathBuf, bound: u64) -> Result<starling_content::Store, CliError> {
     let opened = tokio::task::spawn_blocking(move || starling_content::Store::open(&dir, bound));
     opened.await.map_err(failed)?.map_err(failed)
-}
-
-/// Reads the sensors until the receiver is dropped.
-fn sample(
-    sensor: &mut Sensor,
-    felt: &SharedPressure,
-    clock: Clock,
-    samples: &mpsc::Sender<Sensed>,
-) {
-    loop {
-        let sample = sensor.sense();
-        felt.set_busy(sample.cpu_used_millis > BUSY_MILLICORES);
-        let tasks = sensor.tasks().into_iter().map(|task| {
-            let time = CpuTime {
-                over: task.over,
-                lost: task.lost,
-                wanted: task.wanted,
-                disk_bytes: task.disk_bytes,
-            };
-            (task.task, task.epoch, time)
-        });
-        let tasks = tasks.collect();
-        let host = HostSample {
-            cpu_used: sample.cpu_used_millis,
-            own_cpu_used: sample.own_cpu_used_millis,
-            memory_available: sample.memory_available,
-            disk_free: sample.disk_free,
-            pressure: felt.at_least(sample.pressure),
-            clock_ahead: clock.behind(),
-        };
-        if samples.blocking_send(Sensed { tasks, host }).is_err() {
-            return;
-        }
-        std::thread::sleep(SAMPLE_INTERVAL);
-    }
 }

@@ -71,7 +71,7 @@ pub(super) async fn run(
         executor,
         exec_events,
         files,
-        samples,
+        sensors,
         felt,
         clock,
         rules,
@@ -139,7 +139,7 @@ pub(super) async fn run(
     };
     let (tell, scraped) = mpsc::channel(SCRAPED);
     let looking = [
-        tokio::spawn(scrape(handle.clone(), tell.clone())),
+        tokio::spawn(scrape(handle.clone(), executor.clone(), tell.clone())),
         tokio::spawn(check(handle.clone(), executor.clone(), tell)),
         tokio::spawn(watched),
     ];
@@ -158,12 +158,13 @@ pub(super) async fn run(
         contents: contents.clone(),
         volume_events: mpsc::channel(VOLUME_EVENTS),
         scraped,
-        samples,
+        sensors,
         requests,
         journal,
         stored,
         storage: Storage::watch(executor.dir().to_owned(), timeouts.disk_check),
         events: log,
+        task_changes: handle.task_change_sender(),
         join,
     });
     let driver = tokio::spawn(driver.run());

@@ -9,7 +9,7 @@ use bollard::models::{
     HostConfigLogConfig, Mount, MountType, PortBinding, ResourcesUlimits,
 };
 use starling_runner::cgroup::{IDLE_SLICE, cpu_shares};
-use starling_runner::isolation::{BEST_EFFORT_OOM_SCORE, Isolation};
+use starling_runner::isolation::BEST_EFFORT_OOM_SCORE;
 use starling_runner::launch::Launch;
 use starling_wire::runtime_options::ulimit;
 use starling_wire::{Container, DeviceRequest, Port, RuntimeOptions, Volume};
@@ -31,6 +31,8 @@ const NO_NETWORK: &str = "none";
 
 /// The minimum CPU limit that runtimes accept, in millicores.
 const MIN_CPU_MILLIS: u32 = 10;
+/// The period of a CPU quota in microseconds, which is the runtimes' default.
+pub(super) const CPU_PERIOD: i64 = 100_000;
 
 /// Returns the create request for a launch, and the requested limits that the runtime cannot enforce.
 pub(super) fn body(
@@ -46,10 +48,14 @@ pub(super) fn body(
         }
         wanted.filter(|_| able)
     };
-    let nano_cpus = launch.cpu_limit.map(|millis| {
-        let most = can.processors.saturating_mul(1_000).max(MIN_CPU_MILLIS);
-        i64::from(millis.clamp(MIN_CPU_MILLIS, most)) * 1_000_000
-    });
+    let isolation = &launch.isolation;
+    let cpu = launch.cpu_limit.map(|millis| quota(millis, can));
+    let cpu = limit(cpu, can.limit_cpu, "CPU");
+    // Docker cannot remove a limit that was set as `NanoCpus`, and Podman cannot change it.
+    let (cpu_quota, nano_cpus) = match isolation.is_resizable {
+        true => (cpu, None),
+        false => (None, cpu.map(|quota| quota * 1_000_000_000 / CPU_PERIOD)),
+    };
     let memory = launch
         .memory_limit
         .map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
@@ -66,7 +72,6 @@ pub(super) fn body(
         .volumes
         .iter()
         .filter(|volume| !creates_source(volume));
-    let isolation = &launch.isolation;
     let own_devices = runtime.devices.iter().map(|text| device(text));
     let groups = runtime.groups.iter().cloned();
     let host = HostConfig {
@@ -89,7 +94,7 @@ pub(super) fn body(
         cpu_shares: options
             .cpu_shares
             .map(i64::from)
-            .or_else(|| shares(isolation, can)),
+            .or_else(|| shares(isolation.cpu_request, isolation.is_best_effort, can)),
         cgroup_parent: can
             .cgroups
             .filter(|_| isolation.is_best_effort)
@@ -100,7 +105,9 @@ pub(super) fn body(
         ipc_mode: options.ipc.clone(),
         runtime: options.runtime.clone(),
         device_requests: Some(options.device_requests.iter().map(devices).collect()),
-        nano_cpus: limit(nano_cpus, can.limit_cpu, "CPU"),
+        nano_cpus,
+        cpu_quota,
+        cpu_period: cpu_quota.and(Some(CPU_PERIOD)),
         memory,
         // No additional swap unless the job requests it.
         memory_swap: memory.map(|memory| match options.memory_swap {
@@ -159,10 +166,16 @@ pub(super) fn body(
 }
 
 /// The CPU weight of a container's request. Without the idle parent group, only the minimum weight marks best-effort.
-fn shares(isolation: &Isolation, can: Capabilities) -> Option<i64> {
-    let millis = isolation.cpu_request.filter(|_| can.limit_cpu)?;
-    let is_lowest = isolation.is_best_effort && can.cgroups.is_none();
+pub(super) fn shares(request: Option<u32>, is_best_effort: bool, can: Capabilities) -> Option<i64> {
+    let millis = request.filter(|_| can.limit_cpu)?;
+    let is_lowest = is_best_effort && can.cgroups.is_none();
     i64::try_from(cpu_shares(if is_lowest { 0 } else { millis })).ok()
+}
+
+/// The CPU time per [`CPU_PERIOD`] of a limit in millicores, within the range that runtimes accept.
+pub(super) fn quota(millis: u32, can: Capabilities) -> i64 {
+    let most = can.processors.saturating_mul(1_000).max(MIN_CPU_MILLIS);
+    i64::from(millis.clamp(MIN_CPU_MILLIS, most)) * CPU_PERIOD / 1_000
 }
 
 fn idle_parent(driver: CgroupDriver) -> String {

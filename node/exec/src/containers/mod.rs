@@ -26,6 +26,7 @@ mod output;
 mod pause;
 mod pinned;
 mod registries;
+mod resize;
 mod resolvers;
 mod sockets;
 mod transfer;
@@ -43,7 +44,7 @@ use bollard::query_parameters::RemoveContainerOptions;
 use futures::future::BoxFuture;
 use starling_runner::client::ExecConfig;
 use starling_runner::executor::Executor;
-use starling_runner::launch::{Allocation, ExecEvent, Launch};
+use starling_runner::launch::{Allocation, ExecEvent, Launch, TaskLimits};
 use starling_runner::runner::Key;
 use starling_runner::task_pids::TaskPids;
 use starling_runner::{ExecError, procfs};
@@ -150,6 +151,8 @@ struct Shared {
 struct TrackedContainer {
     /// The outcome to report, once a stop has been requested.
     stop: watching::Sender<Option<Outcome>>,
+    /// The sum of all resize requests.
+    limits: watching::Sender<Option<TaskLimits>>,
     /// The networks that it shares with others of this node.
     networks: Vec<String>,
     /// Whether it was reported as lost because the runtime was unreachable for too long. It may reappear with the

@@ -8,7 +8,7 @@ use bollard::errors::Error;
 use bollard::models::ContainerState;
 use bollard::query_parameters::{CreateContainerOptions, StartContainerOptions};
 use futures::StreamExt;
-use starling_runner::launch::{Allocation, ExecEvent, Launch};
+use starling_runner::launch::{Allocation, ExecEvent, Launch, TaskLimits};
 use starling_runner::runner::Key;
 use starling_wire::{Container, Health, Outcome, TaskId};
 use tokio::sync::watch;
@@ -21,7 +21,7 @@ use super::notes::Note;
 use super::output::{Output, Target};
 use super::{
     Shared, Sockets, TrackedContainer, anonymous, create, health, image, labels, lock, networks,
-    remove, resolvers,
+    remove, resize, resolvers,
 };
 
 /// How long a container start waits for an unreachable runtime.
@@ -46,6 +46,7 @@ pub(super) struct Worker {
     /// Opaque data that is returned to the daemon after a restart.
     note: Vec<u8>,
     stop: watch::Receiver<Option<Outcome>>,
+    limits: watch::Receiver<Option<TaskLimits>>,
     /// The outcome to report, once the container has been asked to stop.
     stop_outcome: Option<Outcome>,
     /// When the grace period ends and SIGKILL is sent.
@@ -67,10 +68,12 @@ impl Worker {
             return None;
         }
         let (sender, receiver) = watch::channel(stop);
+        let (wanted, limits) = watch::channel(None);
         tracked.insert(
             key,
             TrackedContainer {
                 stop: sender,
+                limits: wanted,
                 networks: Vec::new(),
                 given_up: false,
                 ended: None,
@@ -83,6 +86,7 @@ impl Worker {
             grace: Duration::ZERO,
             note: Vec::new(),
             stop: receiver,
+            limits,
             stop_outcome: None,
             kill_at: None,
             start_sent: false,
@@ -438,11 +442,12 @@ impl Worker {
         }
     }
 
-    /// Waits for the container to exit. Stops it on request or when it becomes unhealthy.
+    /// Waits for the container to exit. Resizes it on request, and stops it on request or when it becomes unhealthy.
     async fn watch(&mut self, client: &RuntimeClient, state: Option<ContainerState>) -> WaitResult {
         let name = self.name.clone();
         let mut exit = std::pin::pin!(exits::exit_of(client, &name));
         let mut health = std::pin::pin!(health::follow(client, &name, state));
+        let mut resizing = std::pin::pin!(resize::follow(client, &name, self.limits.clone()));
         let mut stop = self.stop.clone();
         loop {
             let news = self.stop_outcome.clone();
@@ -456,6 +461,7 @@ impl Worker {
                         self.request_stop(client, Outcome::Failed(update.reason)).await;
                     }
                 }
+                never = &mut resizing, if news.is_none() => match never {},
                 () = due(self.kill_at) => {
                     self.kill_at = None;
                     exits::signal(client, &self.name, "SIGKILL").await;

@@ -5,12 +5,12 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use starling_exec::sense::Sensor;
-use starling_exec::{ExecEvent, Launch};
+use starling_exec::sense::{Sensor, SizedJobs, TaskUsage};
+use starling_exec::{ExecEvent, Launch, TaskLimits};
 use starling_runner::cgroup::Hierarchies;
 use starling_wire::Outcome;
 
-use crate::world::{World, key, until};
+use crate::world::{EVENT_TIMEOUT, World, key, until};
 
 /// The warning about unsupported limits, if the host gave one.
 async fn warning(world: &mut World) -> Option<String> {
@@ -229,5 +229,123 @@ pub(crate) async fn own_cpu_is_measured() {
     );
     world.executor().stop(key(0).0, 1, Outcome::Stopped);
     assert_eq!(world.ended(0).await, Outcome::Stopped);
+    world.finish().await;
+}
+
+/// The first word of a file of a process's group, which has one of two names depending on the cgroup version.
+fn setting(pid: u32, controller: &str, files: [&str; 2]) -> String {
+    let hierarchies = Hierarchies::of(pid);
+    let hierarchy = hierarchies.v1(controller).or_else(|| hierarchies.v2());
+    let group = hierarchy.unwrap().current.clone().unwrap();
+    let text = files
+        .iter()
+        .flat_map(|file| fs::read_to_string(group.join(file)));
+    let text: String = text.collect();
+    text.split_whitespace().next().unwrap().to_owned()
+}
+
+pub(crate) async fn a_task_is_resized_in_place() {
+    let mut world = World::new().await;
+    assert!(world.processes().can_resize());
+    let resize = |world: &World, request, cpu, memory: u64| {
+        let limits = TaskLimits::new(request, cpu, Some(memory << 20));
+        world.processes().resize(key(40).0, 1, limits);
+    };
+    let mut launch = world.sh(40, "echo $$; exec sleep 60");
+    (launch.isolation.cpu_request, launch.memory_limit) = (Some(100), Some(64 << 20));
+    launch.isolation.is_resizable = true;
+    world.start(launch);
+    // The task is still starting.
+    resize(&world, 500, Some(700), 32);
+    let pid: u32 = world.output_of(40).await.trim().parse().unwrap();
+    if let Some(text) = warning(&mut world).await {
+        println!("skipped: {text}");
+        return world.finish().await;
+    }
+    let quota = || setting(pid, "cpu", ["cpu.cfs_quota_us", "cpu.max"]);
+    let memory = || setting(pid, "memory", ["memory.limit_in_bytes", "memory.max"]);
+    until(|| has_weight(cpu_group(pid), ["512", "50"])).await;
+    assert_eq!([quota(), memory()], ["70000", "67108864"]);
+
+    world.disconnect();
+    world.connect().await;
+    resize(&world, 1_500, None, 128);
+    until(|| memory() == "134217728").await;
+    assert!(has_weight(cpu_group(pid), ["1536", "150"]));
+    assert!(matches!(&*quota(), "-1" | "max"));
+    world.executor().stop(key(40).0, 1, Outcome::Stopped);
+    assert_eq!(world.ended(40).await, Outcome::Stopped);
+    until(|| groups(40) == 0).await;
+    world.finish().await;
+}
+
+fn sensor(world: &World) -> Sensor {
+    let mut sensor = Sensor::new(world.dir(), world.processes().runner_pid());
+    sensor.follow([world.processes().task_pids()]);
+    sensor
+}
+
+/// Samples until the usage of all tasks meets a condition.
+async fn usage_when(
+    sensor: &mut Sensor,
+    sized: &SizedJobs,
+    condition: impl Fn(&[TaskUsage]) -> bool,
+) -> Vec<TaskUsage> {
+    let deadline = Instant::now() + EVENT_TIMEOUT;
+    loop {
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        sensor.sense();
+        let usage = sensor.usage(sized);
+        if condition(&usage) {
+            return usage;
+        }
+        assert!(Instant::now() < deadline, "{usage:?}");
+    }
+}
+
+pub(crate) async fn usage_is_measured_with_and_without_a_group() {
+    let world = World::new().await;
+    // The shell holds 20 MB.
+    let script = "head -c 1000 /dev/zero >input; exec 3<input; dd bs=300 count=1 of=/dev/null <&3; \
+                  x=$(head -c 20000000 /dev/zero | tr '\\0' x); echo ready; sleep 60; echo $x";
+    for (index, is_resizable) in [(50, false), (51, true)] {
+        let mut launch = world.sh(index, script);
+        launch.isolation.cpu_request = is_resizable.then_some(100);
+        launch.isolation.is_resizable = is_resizable;
+        world.start(launch);
+        world.output_of(index).await;
+    }
+    let mut sensor = sensor(&world);
+    let sized = [(key(50).0.job, Some("input".to_owned()))].into();
+    for task in usage_when(&mut sensor, &sized, |all| all.len() == 2).await {
+        assert_eq!(task.position, Some((300, 1_000)));
+        assert!((20_000_000..100_000_000).contains(&task.memory), "{task:?}");
+        assert!(task.cpu > Duration::ZERO && task.throttled.is_zero());
+    }
+    // Tasks without sizing settings are left out of most samples.
+    usage_when(&mut sensor, &SizedJobs::new(), <[_]>::is_empty).await;
+    assert_eq!(sensor.usage(&sized).len(), 2);
+    world.finish().await;
+}
+
+pub(crate) async fn a_cpu_limit_is_measured_as_throttling() {
+    let mut world = World::new().await;
+    let busy = "for i in 1 2 3 4 5 6; do while :; do :; done & done; echo ready; wait";
+    let mut launch = world.sh(60, busy);
+    (launch.isolation.cpu_request, launch.cpu_limit) = (Some(1_000), Some(100));
+    world.start(launch);
+    world.output_of(60).await;
+    if let Some(text) = warning(&mut world).await {
+        println!("skipped: {text}");
+        return world.finish().await;
+    }
+    let mut sensor = sensor(&world);
+    let has_run = |all: &[TaskUsage]| all.iter().any(|task| task.cpu.as_millis() > 200);
+    let usage = usage_when(&mut sensor, &SizedJobs::new(), has_run).await[0];
+    let time = sensor.tasks()[0];
+    assert!(
+        usage.throttled > time.over / 2 && time.lost < time.over / 4,
+        "{usage:?} {time:?}"
+    );
     world.finish().await;
 }

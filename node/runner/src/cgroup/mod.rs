@@ -24,8 +24,9 @@ pub use hierarchy::GROUP_PREFIX;
 pub use hierarchy::Hierarchies;
 use hierarchy::Hierarchy;
 pub use systemd::has_systemd;
-pub(crate) use systemd::in_scope;
+pub(crate) use systemd::{in_scope, is_replaceable};
 
+use crate::launch::TaskLimits;
 use crate::procfs;
 
 /// Number of attempts to remove a group whose processes are still exiting.
@@ -59,6 +60,8 @@ pub(crate) struct Limits {
     pub(crate) memory: Option<u64>,
     /// Processes and threads.
     pub(crate) pids: Option<u32>,
+    /// Whether the task's memory is accounted separately, even without a limit.
+    pub(crate) accounts_memory: bool,
 }
 
 impl Limits {
@@ -85,6 +88,35 @@ impl Controller {
         match self {
             Self::V1(_) => v1::weigh_cpu(dir, millis),
             Self::V2(_) => v2::weigh_cpu(dir, millis),
+        }
+    }
+
+    fn limit_cpu(&self, dir: &Path, millis: Option<u32>) -> io::Result<()> {
+        match self {
+            Self::V1(_) => v1::limit_cpu(dir, millis),
+            Self::V2(_) => v2::limit_cpu(dir, millis),
+        }
+    }
+
+    fn limit_memory(&self, dir: &Path, bytes: u64) -> io::Result<()> {
+        match self {
+            Self::V1(_) => v1::limit_memory(dir, bytes),
+            Self::V2(_) => v2::limit_memory(dir, bytes),
+        }
+    }
+
+    fn raise_memory(&self, dir: &Path, bytes: Option<u64>) -> io::Result<()> {
+        match self {
+            Self::V1(_) => v1::raise_memory(dir, bytes),
+            Self::V2(_) => v2::raise_memory(dir, bytes),
+        }
+    }
+
+    /// The name of the file that counts OOM kills.
+    const fn kills(&self) -> &'static str {
+        match self {
+            Self::V1(_) => v1::KILLS,
+            Self::V2(_) => v2::KILLS,
         }
     }
 }
@@ -135,13 +167,16 @@ impl Limiter {
     /// Creates a group with the given limits. Also returns a warning with cause and remedy for each limit that cannot
     /// be set.
     pub(crate) fn group(&self, name: &str, limits: Limits) -> (TaskGroup, Vec<String>) {
-        let mut group = TaskGroup::default();
+        let mut group = TaskGroup {
+            name: name.to_owned(),
+            ..TaskGroup::default()
+        };
         let mut warnings = Vec::new();
         if let Some(millis) = limits.weight {
             let done = self.cpu.clone().and_then(|controller| {
-                group.add(controller.base(), name, |dir| {
-                    controller.weigh_cpu(dir, millis)
-                })
+                group.add(&controller, |dir| controller.weigh_cpu(dir, millis))?;
+                group.cpu = Some(controller);
+                Ok(())
             });
             // The warning about a limit gives the same cause and remedy.
             if let Err(why) = done
@@ -150,10 +185,11 @@ impl Limiter {
                 warnings.push(format!("no CPU weights on this host: {why}; {REMEDY}"));
             }
         }
-        if let Some(cpu) = limits.cpu {
-            let done = self.cpu.clone().and_then(|controller| match controller {
-                Controller::V1(base) => group.add(&base, name, |dir| v1::limit_cpu(dir, cpu)),
-                Controller::V2(base) => group.add(&base, name, |dir| v2::limit_cpu(dir, cpu)),
+        if limits.cpu.is_some() {
+            let done = self.cpu.clone().and_then(|controller| {
+                group.add(&controller, |dir| controller.limit_cpu(dir, limits.cpu))?;
+                (group.cpu, group.cpu_limit) = (Some(controller), limits.cpu);
+                Ok(())
             });
             if let Err(why) = done {
                 warnings.push(format!("no CPU limits on this host: {why}; {REMEDY}"));
@@ -162,20 +198,19 @@ impl Limiter {
         // In version 2, the group's memory is accounted separately from the runner's even without a memory limit.
         let mut kills = group.dirs.iter().map(|dir| dir.join(v2::KILLS));
         group.kills = kills.find(|kills| kills.exists());
-        if let Some(memory) = limits.memory {
-            let done = self.memory.clone().and_then(|controller| match controller {
-                Controller::V1(base) => {
-                    group.add(&base, name, |dir| v1::limit_memory(dir, memory))?;
-                    group.kills = Some(base.join(name).join(v1::KILLS));
-                    Ok(())
-                }
-                Controller::V2(base) => {
-                    group.add(&base, name, |dir| v2::limit_memory(dir, memory))?;
-                    group.kills = Some(base.join(name).join(v2::KILLS));
-                    Ok(())
-                }
+        if limits.memory.is_some() || limits.accounts_memory {
+            let done = self.memory.clone().and_then(|controller| {
+                let mut limit = limits.memory.into_iter();
+                group.add(&controller, |dir| {
+                    limit.try_for_each(|bytes| controller.limit_memory(dir, bytes))
+                })?;
+                group.kills = Some(controller.base().join(name).join(controller.kills()));
+                group.memory = limits.memory.map(|bytes| (controller, bytes));
+                Ok(())
             });
-            if let Err(why) = done {
+            if let Err(why) = done
+                && limits.memory.is_some()
+            {
                 warnings.push(format!("no memory limits on this host: {why}; {REMEDY}"));
             }
         }
@@ -183,7 +218,7 @@ impl Limiter {
             let done = self.pids.clone().and_then(|controller| {
                 // The file has the same name in both versions.
                 let most = |dir: &Path| fs::write(dir.join("pids.max"), pids.to_string());
-                group.add(controller.base(), name, most)
+                group.add(&controller, most)
             });
             if let Err(why) = done {
                 warnings.push(format!("no process limits on this host: {why}; {REMEDY}"));
@@ -316,18 +351,23 @@ pub(crate) fn clear_leftovers(tag: &str) {
 /// The groups of one limited task, one per hierarchy.
 #[derive(Debug, Default)]
 pub(crate) struct TaskGroup {
+    name: String,
     dirs: Vec<PathBuf>,
     kills: Option<PathBuf>,
+    /// The CPU controller, if the task has a group in it.
+    cpu: Option<Controller>,
+    cpu_limit: Option<u32>,
+    /// The memory controller and the limit in bytes, if the task has a limit.
+    memory: Option<(Controller, u64)>,
 }
 
 impl TaskGroup {
     fn add(
         &mut self,
-        base: &Path,
-        name: &str,
+        controller: &Controller,
         limit: impl FnOnce(&Path) -> io::Result<()>,
     ) -> Result<(), String> {
-        let dir = base.join(name);
+        let dir = controller.base().join(&self.name);
         let made = fs::create_dir_all(&dir).and_then(|()| limit(&dir));
         if let Err(error) = made {
             if !self.dirs.contains(&dir) {
@@ -339,6 +379,29 @@ impl TaskGroup {
             self.dirs.push(dir);
         }
         Ok(())
+    }
+
+    /// Changes the weight and the limits. A setting that fails does not prevent the others.
+    pub(crate) fn resize(&mut self, limits: TaskLimits) -> io::Result<()> {
+        let mut result = Ok(());
+        if let Some(cpu) = &self.cpu {
+            let dir = cpu.base().join(&self.name);
+            if limits.cpu_limit != self.cpu_limit {
+                result = cpu.limit_cpu(&dir, limits.cpu_limit);
+            }
+            if result.is_ok() {
+                self.cpu_limit = limits.cpu_limit;
+            }
+            result = result.and(cpu.weigh_cpu(&dir, limits.cpu_request));
+        }
+        if let Some((memory, present)) = &self.memory {
+            let raised = limits.raise(Some(*present));
+            if raised != Some(*present) {
+                memory.raise_memory(&memory.base().join(&self.name), raised)?;
+                self.memory = raised.map(|bytes| (memory.clone(), bytes));
+            }
+        }
+        result
     }
 
     /// Whether no limit could be set at all.
@@ -449,6 +512,53 @@ mod tests {
     }
 
     #[test]
+    fn a_resize_changes_the_files_of_each_version_and_never_lowers_the_memory_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let versions = [
+            (
+                Controller::V1(dir.path().into()),
+                ["cpu.shares", "cpu.cfs_quota_us", "memory.limit_in_bytes"],
+                [
+                    "512,150000,64",
+                    "512,150000,99",
+                    "512,-1,-1",
+                    "512,150000,-1",
+                ],
+            ),
+            (
+                Controller::V2(dir.path().into()),
+                ["cpu.weight", "cpu.max", "memory.max"],
+                [
+                    "50,150000 100000,64",
+                    "50,150000 100000,99",
+                    "50,max,max",
+                    "50,150000 100000,max",
+                ],
+            ),
+        ];
+        for (controller, files, expected) in versions {
+            let limiter = Limiter {
+                cpu: Ok(controller.clone()),
+                memory: Ok(controller),
+                pids: Err(String::new()),
+            };
+            let first = Limits {
+                weight: Some(100),
+                memory: Some(64),
+                ..Limits::default()
+            };
+            let (mut group, _) = limiter.group("task", first);
+            let read = |file| fs::read_to_string(dir.path().join("task").join(file)).unwrap();
+            let seen = [Some(32), Some(99), None, Some(99)].map(|memory| {
+                let limits = TaskLimits::new(500, memory.and(Some(1_500)), memory);
+                group.resize(limits).unwrap();
+                files.map(read).join(",")
+            });
+            assert_eq!(seen, expected);
+        }
+    }
+
+    #[test]
     fn without_controllers_each_limit_is_explained() {
         let limiter = Limiter {
             cpu: Err("a".into()),
@@ -460,6 +570,7 @@ mod tests {
             weight: Some(1),
             memory: Some(1),
             pids: Some(1),
+            accounts_memory: true,
         };
         let (group, warnings) = limiter.group("x", all);
         assert!(group.is_empty() && group.memory_kills().is_none());

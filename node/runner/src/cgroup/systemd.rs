@@ -72,6 +72,14 @@ pub(crate) fn in_scope(tag: &str, program: &Path) -> Option<Command> {
     Some(command)
 }
 
+/// Whether a runner that this process starts could set limits as well as the runner `pid`. It could not if root has
+/// provided the scope of that runner.
+pub(crate) fn is_replaceable(tag: &str, program: &Path, pid: u32) -> bool {
+    let hierarchies = Hierarchies::of(pid);
+    let has_scope = hierarchies.v2().is_some_and(|it| is_scope(&it.own, tag));
+    !has_scope || in_scope(tag, program).is_some()
+}
+
 /// The slice of this process's service. The slice's limits should also apply to the tasks.
 fn slice_of_service(hierarchy: &Hierarchy) -> Option<String> {
     let parent = hierarchy

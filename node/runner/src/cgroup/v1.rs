@@ -9,6 +9,8 @@ use super::{cpu_quota, cpu_shares};
 
 /// The file that counts OOM kills, excluding those in child groups.
 pub(super) const KILLS: &str = "memory.oom_control";
+/// The value that removes a limit.
+const UNLIMITED: &str = "-1";
 
 /// Creates the parent group of the task groups.
 pub(super) fn prepare(hierarchy: &Hierarchy, base: &str) -> Result<PathBuf, String> {
@@ -17,9 +19,11 @@ pub(super) fn prepare(hierarchy: &Hierarchy, base: &str) -> Result<PathBuf, Stri
     Ok(dir)
 }
 
-/// Limits the group to `millis` thousandths of a core.
-pub(super) fn limit_cpu(dir: &Path, millis: u32) -> io::Result<()> {
-    let (quota, period) = cpu_quota(millis);
+/// Limits the group to `millis` thousandths of a core, or removes its limit.
+pub(super) fn limit_cpu(dir: &Path, millis: Option<u32>) -> io::Result<()> {
+    let Some((quota, period)) = millis.map(cpu_quota) else {
+        return fs::write(dir.join("cpu.cfs_quota_us"), UNLIMITED);
+    };
     fs::write(dir.join("cpu.cfs_period_us"), period.to_string())?;
     fs::write(dir.join("cpu.cfs_quota_us"), quota.to_string())
 }
@@ -37,4 +41,14 @@ pub(super) fn limit_memory(dir: &Path, bytes: u64) -> io::Result<()> {
         fs::write(swap, bytes.to_string())?;
     }
     Ok(())
+}
+
+/// Raises or removes the memory limit. The limit that includes swap may never be the lower one, so it changes first.
+pub(super) fn raise_memory(dir: &Path, bytes: Option<u64>) -> io::Result<()> {
+    let value = bytes.map_or_else(|| UNLIMITED.to_owned(), |bytes| bytes.to_string());
+    let swap = dir.join("memory.memsw.limit_in_bytes");
+    if swap.exists() {
+        fs::write(swap, &value)?;
+    }
+    fs::write(dir.join("memory.limit_in_bytes"), value)
 }

@@ -14,6 +14,8 @@ use super::{MEMBERS, cpu_quota, systemd};
 pub(super) const KILLS: &str = "memory.events";
 /// The same, excluding child groups.
 pub(super) const OWN_KILLS: &str = "memory.events.local";
+/// The value that removes a limit.
+const UNLIMITED: &str = "max";
 /// The file that lists the controllers enabled for a group's children.
 const SUBTREE_CONTROL: &str = "cgroup.subtree_control";
 /// The controllers that Starling uses. `memory` must come first: a group with processes rejects it, and can no longer
@@ -129,9 +131,11 @@ fn listed(path: &Path) -> Vec<&'static str> {
     CONTROLLERS.into_iter().filter(has).collect()
 }
 
-/// Limits the group to `millis` thousandths of a core.
-pub(super) fn limit_cpu(dir: &Path, millis: u32) -> io::Result<()> {
-    let (quota, period) = cpu_quota(millis);
+/// Limits the group to `millis` thousandths of a core, or removes its limit.
+pub(super) fn limit_cpu(dir: &Path, millis: Option<u32>) -> io::Result<()> {
+    let Some((quota, period)) = millis.map(cpu_quota) else {
+        return fs::write(dir.join("cpu.max"), UNLIMITED);
+    };
     fs::write(dir.join("cpu.max"), format!("{quota} {period}"))
 }
 
@@ -148,4 +152,10 @@ pub(super) fn limit_memory(dir: &Path, bytes: u64) -> io::Result<()> {
     let _ = fs::write(dir.join("memory.swap.max"), "0");
     let _ = fs::write(dir.join("memory.oom.group"), "1");
     Ok(())
+}
+
+/// Raises or removes the memory limit.
+pub(super) fn raise_memory(dir: &Path, bytes: Option<u64>) -> io::Result<()> {
+    let value = bytes.map_or_else(|| UNLIMITED.to_owned(), |bytes| bytes.to_string());
+    fs::write(dir.join("memory.max"), value)
 }

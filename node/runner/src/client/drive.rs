@@ -64,7 +64,7 @@ pub(super) async fn drive(
 }
 
 /// Waits for a runner's process to exit after it has closed the connection for shutdown.
-async fn await_exit(pid: u32) {
+pub(super) async fn await_exit(pid: u32) {
     for _ in 0..MAX_EXIT_POLLS {
         if procfs::stat(pid).is_none_or(|stat| stat.zombie) {
             return;

@@ -14,6 +14,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ExecConfig;
+use super::drive::await_exit;
 use crate::launch::Allocation;
 use crate::open_files::with_original_limit;
 use crate::protocol::{Event, FrameError, FrameReader, Request, VERSION, push_frame};
@@ -39,6 +40,7 @@ pub(super) struct Link {
     pub(super) early: Vec<Event>,
     pub(super) allocations: Vec<Allocation>,
     pub(super) pid: u32,
+    pub(super) can_resize: bool,
 }
 
 /// Connects to the directory's runner, starting one if none responds.
@@ -82,6 +84,22 @@ pub(super) async fn open(config: &ExecConfig) -> Result<Link, ExecError> {
     }
 }
 
+/// Like [`open`], but replaces a runner of an earlier version if it has no tasks. It would otherwise stay for as long as
+/// a daemon is connected.
+pub(super) async fn open_current(config: &ExecConfig) -> Result<Link, ExecError> {
+    let link = open(config).await?;
+    let is_idle = !link.can_resize && link.allocations.is_empty();
+    if !is_idle || !cgroup::is_replaceable(&runner::tag(&config.dir), &config.exe, link.pid) {
+        return Ok(link);
+    }
+    let mut request = Vec::new();
+    push_frame(&mut request, &[Request::Shutdown(0)]).map_err(refused)?;
+    if link.socket.writable().await.is_ok() && link.socket.try_write(&request).is_ok() {
+        await_exit(link.pid).await;
+    }
+    open(config).await
+}
+
 /// Connects to the directory's runner without starting one.
 pub(super) async fn connect(config: &ExecConfig) -> Result<Link, ExecError> {
     let dir = File::open(&config.dir)
@@ -104,7 +122,7 @@ async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, Exec
     let mut reader = FrameReader::default();
     let mut allocations = Vec::new();
     let mut early = Vec::new();
-    let mut ready = None;
+    let (mut ready, mut can_resize) = (None, false);
     while ready.is_none() {
         if socket.read_buf(reader.buffer()).await.map_err(broken)? == 0 {
             return Err(ExecError::Protocol(
@@ -118,6 +136,7 @@ async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, Exec
                 match event {
                     Event::Held(some) => allocations.extend(some),
                     Event::Ready(pid) => ready = Some(pid),
+                    Event::CanResize => can_resize = true,
                     other => early.push(other),
                 }
             }
@@ -130,6 +149,7 @@ async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, Exec
         early,
         allocations,
         pid,
+        can_resize,
     })
 }
 

@@ -20,7 +20,7 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use crate::ExecError;
 use crate::executor::Executor;
-use crate::launch::{Allocation, ExecEvent, Launch};
+use crate::launch::{Allocation, ExecEvent, Launch, TaskLimits};
 use crate::protocol::{Request, Settings, push_frame, should_retry};
 use crate::task_pids::TaskPids;
 use tracker::TaskTracker;
@@ -85,6 +85,7 @@ impl ExecConfig {
             enter: self.enter_args.clone(),
             daemon_keeps_logs: self.keeps_logs,
             clean_environment: self.clean_environment,
+            knows_resizing: true,
         }
     }
 }
@@ -130,7 +131,7 @@ impl Processes {
     pub async fn open(
         config: ExecConfig,
     ) -> Result<(Self, Vec<Allocation>, mpsc::Receiver<ExecEvent>), ExecError> {
-        let link = link::open(&config).await?;
+        let link = link::open_current(&config).await?;
         let (events, receiver) = mpsc::channel(EVENT_CAPACITY);
         let shared = Arc::new(Shared::default());
         let allocations = link.allocations.clone();
@@ -158,6 +159,18 @@ impl Processes {
         let mut state = self.handle.shared.state();
         let request = Request::Token(task, epoch, token);
         state.send(vec![request], &self.handle.shared.wake);
+    }
+
+    /// Whether the runner can resize tasks. One that an earlier version started cannot.
+    pub fn can_resize(&self) -> bool {
+        self.handle.shared.state().can_resize
+    }
+
+    /// Changes the weight and the limits of a task that is running or starting.
+    pub fn resize(&self, task: TaskId, epoch: Epoch, limits: TaskLimits) {
+        let mut state = self.handle.shared.state();
+        let request = state.tracker.resize((task, epoch), limits);
+        state.send(request.into_iter().collect(), &self.handle.shared.wake);
     }
 
     /// The runner's directory, for [`crate::logs`].
@@ -254,6 +267,7 @@ impl Shared {
         let mut state = self.state();
         let (events, requests) = state.tracker.reconcile(&link.allocations);
         state.socket = Some(Arc::clone(&link.socket));
+        state.can_resize = link.can_resize;
         self.pid.set(link.pid);
         state.send(requests, &self.wake);
         state.send_shutdown(&self.wake);
@@ -274,14 +288,17 @@ struct State {
     out: Vec<u8>,
     sent: usize,
     leaving: Option<Duration>,
+    can_resize: bool,
 }
 
 impl State {
     /// Writes requests to the socket. Without a connection they are dropped, and rebuilt from the tracker on reconnect.
-    fn send(&mut self, requests: Vec<Request>, wake: &Notify) {
+    fn send(&mut self, mut requests: Vec<Request>, wake: &Notify) {
         if self.socket.is_none() {
             return;
         }
+        // A runner closes the connection after a request that it cannot decode.
+        requests.retain(|request| self.can_resize || !matches!(request, Request::Resize(..)));
         let begin = self.out.len();
         for list in frames::into_frames(requests) {
             if let Err(error) = push_frame(&mut self.out, &list) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_wire::Outcome;
 
-use crate::launch::{Allocation, ExecEvent, Launch};
+use crate::launch::{Allocation, ExecEvent, Launch, TaskLimits};
 use crate::protocol::{Event, Request};
 use crate::runner::Key;
 use crate::task_pids::TaskPids;
@@ -27,11 +27,17 @@ enum Stage {
 struct TrackedTask {
     stage: Stage,
     stop: Option<Outcome>,
+    /// The sum of all resize requests.
+    limits: Option<TaskLimits>,
 }
 
 impl From<Stage> for TrackedTask {
     fn from(stage: Stage) -> Self {
-        Self { stage, stop: None }
+        Self {
+            stage,
+            stop: None,
+            limits: None,
+        }
     }
 }
 
@@ -97,6 +103,14 @@ impl TaskTracker {
         }
     }
 
+    /// Records a resize. Returns the request for the runner, unless it would change nothing.
+    pub(super) fn resize(&mut self, key: Key, limits: TaskLimits) -> Option<Request> {
+        let entry = self.tasks.get_mut(&key)?;
+        let limits = limits.after(entry.limits);
+        let is_new = entry.limits.replace(limits) != Some(limits);
+        is_new.then_some(Request::Resize(key.0, key.1, limits))
+    }
+
     /// Records the acknowledgement of an exit. Returns false if the task has not exited.
     pub(super) fn acknowledge(&mut self, key: Key) -> bool {
         let ended = self
@@ -143,7 +157,7 @@ impl TaskTracker {
                 })
             }
             Event::Warning(text) => Some(ExecEvent::Warning(text)),
-            Event::Held(_) | Event::Ready(_) => None,
+            Event::Held(_) | Event::Ready(_) | Event::CanResize => None,
         }
     }
 
@@ -180,7 +194,7 @@ impl TaskTracker {
             events.extend(self.apply(event));
         }
         let mut resend = Vec::new();
-        let mut stops = Vec::new();
+        let mut changes = Vec::new();
         for (&(task, epoch), entry) in &mut self.tasks {
             let absent = !present.contains(&(task, epoch));
             let begun = entry.stage == Stage::Running
@@ -195,14 +209,15 @@ impl TaskTracker {
                 });
             }
             match (&entry.stage, &entry.stop) {
-                (Stage::Ended, _) => {}
-                (_, Some(outcome)) => stops.push(Request::Stop(task, epoch, outcome.clone())),
+                (Stage::Ended, _) => continue,
+                (_, Some(outcome)) => changes.push(Request::Stop(task, epoch, outcome.clone())),
                 (Stage::Requested(launch), None) if absent => resend.push((**launch).clone()),
                 _ => {}
             }
+            changes.extend(entry.limits.map(|it| Request::Resize(task, epoch, it)));
         }
         let mut requests = vec![Request::Acknowledge(acknowledged), Request::Start(resend)];
-        requests.append(&mut stops);
+        requests.append(&mut changes);
         (events, requests)
     }
 }
@@ -318,5 +333,22 @@ mod tests {
         assert_eq!(forget[..], [(launch(7).task, 1)]);
         assert_eq!(resend[..], [launch(0), launch(5)]);
         assert_eq!((*stop, outcome), (launch(4).task, &Outcome::Stopped));
+    }
+
+    #[test]
+    fn resizes_are_merged_and_repeated_for_a_new_connection() {
+        let (mut tracker, launch) = (TaskTracker::default(), launch(0));
+        let key = (launch.task, launch.epoch);
+        let limits = |cpu, memory| TaskLimits::new(cpu, None, Some(memory));
+        assert!(tracker.resize(key, limits(1, 9)).is_none());
+        tracker.start(&launch);
+        assert!(tracker.resize(key, limits(1, 9)).is_some());
+        assert!(tracker.resize(key, limits(2, 5)).is_some());
+        assert!(tracker.resize(key, limits(2, 5)).is_none());
+        let (_, requests) = tracker.reconcile(&[]);
+        assert!(
+            matches!(&requests[1..], [Request::Start(_), Request::Resize(.., sum)] if *sum == limits(2, 9)),
+            "{requests:?}"
+        );
     }
 }

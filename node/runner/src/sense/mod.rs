@@ -3,10 +3,12 @@
 //! the network are queried directly, because sysinfo would query every mount and interface.
 
 mod contention;
+mod group;
 mod limits;
 mod memory;
 mod network;
 mod own;
+mod position;
 mod pressure;
 mod tasks;
 
@@ -28,8 +30,8 @@ pub use memory::task_memory;
 use network::Network;
 use own::OwnCpu;
 use pressure::Stalls;
-pub use tasks::TaskCpu;
 use tasks::Tasks;
+pub use tasks::{SizedJobs, TaskCpu, TaskUsage};
 
 /// Minimum interval between samples. A faster call repeats the previous sample, because the counters are too coarse.
 const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
@@ -129,6 +131,12 @@ impl Sensor {
     /// The CPU time of the tasks that ran at the last measurement.
     pub fn tasks(&self) -> Vec<TaskCpu> {
         self.tasks.totals()
+    }
+
+    /// The usage of the tasks that are due after the last measurement: always those of `sized` jobs and those that were
+    /// throttled, and the others after every tenth measurement.
+    pub fn usage(&mut self, sized: &SizedJobs) -> Vec<TaskUsage> {
+        self.tasks.usage(sized)
     }
 
     /// Takes a sample. CPU, stalls and network are measured since the previous call, or since [`Sensor::new`].

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use starling_wire::{Epoch, TaskId};
+use starling_wire::{Epoch, JobId, TaskId};
 
-use crate::cgroup::Hierarchies;
+use super::group::{Group, Throttling};
+use super::memory;
+use super::position::InputFile;
 use crate::clock;
 use crate::runner::Key;
 use crate::{isolation, procfs};
@@ -23,6 +24,8 @@ const MAX_THREADS: usize = 4096;
 const MIN_ACTIVE_DIVISOR: u32 = 20;
 /// Maximum reported slowdown factor.
 const MAX_SLOWDOWN: f64 = 64.0;
+/// Number of samples between two readings of a task's memory and control groups, after its first seconds.
+const SLOW_PERIOD: u64 = 10;
 
 /// A task's CPU time since it started, or since it was first observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +44,27 @@ pub struct TaskCpu {
     pub disk_bytes: Option<u64>,
 }
 
+/// The jobs with sizing settings, each with the file whose read position is the progress of its tasks.
+pub type SizedJobs = BTreeMap<JobId, Option<String>>;
+
+/// The resources that a task uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TaskUsage {
+    /// The task.
+    pub task: TaskId,
+    /// Its placement's fencing number.
+    pub epoch: Epoch,
+    /// The CPU time that it has used since it started.
+    pub cpu: Duration,
+    /// The part of [`TaskCpu::over`] that it lost to its own CPU limit.
+    pub throttled: Duration,
+    /// Its working set in bytes, which excludes inactive file cache.
+    pub memory: u64,
+    /// Its read position in its job's file and the size of that file, in bytes, while the file is open.
+    pub position: Option<(u64, u64)>,
+}
+
 /// Run time and run-queue wait time of threads, in nanoseconds.
 type Times = (u64, u64);
 
@@ -52,17 +76,17 @@ struct Meter {
     threads: BTreeMap<u32, Times>,
     /// The CPU time of its processes and their reaped children, in nanoseconds.
     used: u64,
+    /// The sum of its threads' run times, in nanoseconds. It is more precise, but lacks short-lived threads.
+    ran: u64,
+    /// The time lost to its own CPU limit, in total and in the last interval.
+    throttled: (Duration, Duration),
     group: Option<Group>,
     /// A best-effort task waits by design, so its lost time is not contention.
     is_best_effort: bool,
-}
-
-/// A task's own control group.
-#[derive(Debug)]
-struct Group {
-    stat: PathBuf,
-    /// Total time throttled by its limit, in nanoseconds.
-    throttled: u64,
+    /// Its processes at the last sample, and the number of samples.
+    processes: Vec<u32>,
+    samples: u64,
+    input: InputFile,
 }
 
 /// Tracks the CPU time of all tasks.
@@ -93,11 +117,17 @@ impl Tasks {
             }
             let (mut meter, elapsed) = match before.remove(key) {
                 Some(meter) => (meter, elapsed),
-                None => match Meter::begin(*key, processes, runner) {
+                None => match Meter::begin(*key, processes) {
                     Some(begun) => begun,
                     None => continue,
                 },
             };
+            meter.samples += 1;
+            meter.processes.clone_from(processes);
+            if meter.group.is_none() && meter.is_due() {
+                // A task may join its group after its start.
+                meter.group = processes.first().and_then(|pid| Group::of(*pid, runner));
+            }
             let span = meter.measure(threads, used_by(processes), elapsed, cpus);
             meter.total.disk_bytes =
                 disk_bytes(processes).map(|now| now.max(meter.total.disk_bytes.unwrap_or(0)));
@@ -109,6 +139,30 @@ impl Tasks {
         }
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         (!active.is_zero()).then(|| super::share(nanos(lost), nanos(active)))
+    }
+
+    /// The usage of the tasks that are due.
+    pub(super) fn usage(&mut self, sized: &SizedJobs) -> Vec<TaskUsage> {
+        let due = self
+            .meters
+            .iter_mut()
+            .filter_map(|(&(task, epoch), meter)| {
+                let file = sized.get(&task.job);
+                if file.is_none() && meter.throttled.1.is_zero() && !meter.is_due() {
+                    return None;
+                }
+                let file = file.and_then(Option::as_deref);
+                let accounted = meter.group.as_ref().and_then(Group::working_set);
+                Some(TaskUsage {
+                    task,
+                    epoch,
+                    cpu: Duration::from_nanos(meter.used.max(meter.ran)),
+                    throttled: meter.throttled.0,
+                    memory: memory::working_set(&meter.processes, accounted),
+                    position: file.and_then(|file| meter.input.position(file, &meter.processes)),
+                })
+            });
+        due.collect()
     }
 
     /// The totals of the running tasks.
@@ -125,6 +179,26 @@ struct Span {
 }
 
 impl Span {
+    /// Like [`Span::of`], for a task that may have a CPU limit. Also returns the time that it lost to that limit.
+    fn limited(
+        (ran, waited): Times,
+        throttling: Throttling,
+        elapsed: Duration,
+        cpus: f64,
+        has_group: bool,
+    ) -> (Self, Duration) {
+        let contended = throttling.contended(waited);
+        let span = Self::of((ran, contended), elapsed, cpus, has_group);
+        let seconds = |nanos: u64| Duration::from_nanos(nanos).as_secs_f64();
+        let threads = seconds(ran.saturating_add(waited)) / elapsed.as_secs_f64();
+        let throttled = seconds(waited - contended) / threads.max(1.0);
+        // Without the limit, the work would still have taken this long.
+        let shortest = seconds(ran) / cpus;
+        let most = elapsed.saturating_sub(span.lost).as_secs_f64() - shortest;
+        let throttled = Duration::try_from_secs_f64(throttled.min(most));
+        (span, throttled.unwrap_or_default())
+    }
+
     /// Computes a span from the threads' total run and wait times, for a task that may use `cpus` CPUs. A task in its
     /// own group is scheduled as a unit, regardless of its thread count.
     fn of((ran, waited): Times, elapsed: Duration, cpus: f64, has_group: bool) -> Self {
@@ -155,7 +229,7 @@ impl Span {
 
 impl Meter {
     /// Starts measuring a task. Also returns the task's age.
-    fn begin((task, epoch): Key, processes: &[u32], runner: u32) -> Option<(Self, Duration)> {
+    fn begin((task, epoch): Key, processes: &[u32]) -> Option<(Self, Duration)> {
         let first = *processes.first()?;
         let ticks = procfs::stat(first)?.start;
         let began = Duration::from_nanos(nanos_of(ticks));
@@ -171,11 +245,21 @@ impl Meter {
             total,
             threads: BTreeMap::new(),
             used: 0,
-            group: Group::of(first, runner),
+            ran: 0,
+            throttled: Default::default(),
+            group: None,
             is_best_effort: isolation::is_best_effort(first),
+            processes: Vec::new(),
+            samples: 0,
+            input: InputFile::default(),
         };
         let age = Duration::from_nanos(clock::monotonic()).saturating_sub(began);
         Some((meter, age))
+    }
+
+    /// Whether the readings that are not needed at every sample are due.
+    const fn is_due(&self) -> bool {
+        matches!(self.samples, 1 | 2 | 4) || self.samples.is_multiple_of(SLOW_PERIOD)
     }
 
     fn measure(
@@ -194,9 +278,12 @@ impl Meter {
         } else {
             u64::try_from(scaled).unwrap_or(u64::MAX)
         };
-        let throttled = self.group.as_mut().map_or(0, Group::throttled);
-        let times = (used_now, waited.saturating_sub(throttled));
-        let span = Span::of(times, elapsed, cpus, self.group.is_some());
+        let has_group = self.group.is_some();
+        let throttling = self.group.as_mut().map(Group::throttling);
+        let (times, throttling) = ((used_now, waited), throttling.unwrap_or_default());
+        let (span, throttled) = Span::limited(times, throttling, elapsed, cpus, has_group);
+        self.throttled = (self.throttled.0 + throttled, throttled);
+        self.ran = self.ran.saturating_add(ran);
         self.threads = threads;
         self.used = self.used.max(used);
         self.total.over += elapsed;
@@ -204,40 +291,6 @@ impl Meter {
         self.total.wanted += span.wanted;
         span
     }
-}
-
-impl Group {
-    /// The group of a process, if it is not in that of the runner, where tasks without limits are.
-    fn of(pid: u32, runner: u32) -> Option<Self> {
-        let names = |pid| fs::read_to_string(format!("/proc/{pid}/cgroup")).ok();
-        if names(pid)? == names(runner).unwrap_or_default() {
-            return None;
-        }
-        let cpu = |pid| {
-            let hierarchies = Hierarchies::of(pid);
-            let hierarchy = hierarchies.v1("cpu").or_else(|| hierarchies.v2());
-            hierarchy.map(|hierarchy| hierarchy.own.clone())
-        };
-        let group = cpu(pid).filter(|group| cpu(runner).as_ref() != Some(group))?;
-        let mut group = Self {
-            stat: group.join("cpu.stat"),
-            throttled: 0,
-        };
-        group.throttled();
-        Some(group)
-    }
-
-    /// Time throttled since the previous call, in nanoseconds.
-    fn throttled(&mut self) -> u64 {
-        let now = throttled(&self.stat).unwrap_or(self.throttled);
-        let before = std::mem::replace(&mut self.throttled, now);
-        now.saturating_sub(before)
-    }
-}
-
-fn throttled(stat: &Path) -> Option<u64> {
-    let newer = procfs::keyed(stat, "throttled_usec").map(|micros| micros.saturating_mul(1_000));
-    newer.or_else(|| procfs::keyed(stat, "throttled_time"))
 }
 
 /// Run and wait times of threads between two samples. A new thread counts from its start.
@@ -357,13 +410,25 @@ mod tests {
     }
 
     #[test]
-    fn throttled_time_is_read_from_both_cgroup_versions() {
-        let dir = tempfile::tempdir().unwrap();
-        let stat = dir.path().join("cpu.stat");
-        fs::write(&stat, "nr_periods 9\nnr_throttled 3\nthrottled_time 5000\n").unwrap();
-        assert_eq!(throttled(&stat), Some(5_000));
-        fs::write(&stat, "usage_usec 9\nthrottled_usec 7\n").unwrap();
-        assert_eq!(throttled(&stat), Some(7_000));
+    fn a_cpu_limit_is_not_contention() {
+        // Returns the lost and the throttled milliseconds of a second on two CPUs.
+        let limited = |ran: u64, waited: u64, throttled: u64, exhausted| {
+            let throttling = Throttling {
+                nanos: throttled * 1_000_000,
+                periods: 10,
+                exhausted,
+            };
+            let times = (ran * 1_000_000, waited * 1_000_000);
+            let (span, throttled) = Span::limited(times, throttling, SECOND, 2.0, true);
+            [span.lost, throttled].map(|time| (time.as_secs_f64() * 1e3).round() as u64)
+        };
+        // One thread with a quarter of a core, alone and beside others.
+        assert_eq!(limited(250, 750, 750, 10), [0, 750]);
+        assert_eq!(limited(250, 750, 500, 10), [0, 750]);
+        // Four threads with half a core. The kernel counts throttled time per CPU, and waiting per thread.
+        assert_eq!(limited(500, 3_500, 1_500, 10), [0, 750]);
+        // Contention keeps a task below its limit.
+        assert_eq!(limited(500, 500, 0, 0), [500, 0]);
     }
 
     #[test]

@@ -21,7 +21,7 @@ mod supervisor;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use starling_wire::{Vm, VmMonitor};
+use starling_wire::{Port, Vm, VmMonitor};
 
 pub use find::{ProbeError, QemuError, find};
 pub(crate) use supervisor::supervise;
@@ -66,6 +66,12 @@ impl Machine {
             vm,
             qemu: None,
         }
+    }
+
+    /// The ports that are forwarded to the guest.
+    #[doc(hidden)]
+    pub fn ports_mut(&mut self) -> &mut [Port] {
+        &mut self.vm.ports
     }
 
     /// Replaces the path `from` with `to` in the disk, kernel and initrd settings.

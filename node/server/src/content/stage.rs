@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use starling_content::{ContentError, Kind, Owner, Placing, Store};
 use starling_core::peer::content::ExportSource;
 use starling_engine::Engine;
-use starling_exec::{ExecEvent, Executor, Executors, Launch, PASSABLE};
+use starling_exec::{ExecEvent, Executor, Executors, Launch, PASSABLE, TaskLimits};
 use starling_wire::content::CONTAINER_TASK_DIR;
 use starling_wire::{Epoch, JobFile, JobSpec, Outcome, TaskId, Volume, codec};
 use tokio::sync::{mpsc, watch};
@@ -60,8 +60,9 @@ struct Shared {
 
 /// The state of an allocation that has a staging directory.
 enum StageState {
-    /// Staging is in progress. The sender requests a stop with the outcome to report.
-    Preparing(watch::Sender<Option<Outcome>>),
+    /// Staging is in progress. The sender requests a stop with the outcome to report. The limits are those of a
+    /// resize in the meantime.
+    Preparing(watch::Sender<Option<Outcome>>, Option<TaskLimits>),
     /// The task never started, and this has been reported.
     Ended,
     /// The task was handed to the executor. Holds its `collect` patterns.
@@ -117,7 +118,7 @@ impl Stage {
         if states.contains_key(&key) {
             return;
         }
-        states.insert(key, StageState::Preparing(stop));
+        states.insert(key, StageState::Preparing(stop, None));
         drop(states);
         let shared = Arc::clone(&self.shared);
         tokio::spawn(async move { shared.prepare(launch, &spec, stopped).await });
@@ -141,7 +142,7 @@ impl Stage {
     /// Stops an allocation that has not reached the executor. Returns false if the executor must stop it.
     pub(crate) fn stop(&self, key: Key, outcome: &Outcome) -> bool {
         match self.shared.states().get(&key) {
-            Some(StageState::Preparing(stop)) => {
+            Some(StageState::Preparing(stop, _)) => {
                 stop.send_if_modified(|stop| {
                     let news = stop.is_none() || *outcome == Outcome::Stopped;
                     if news {
@@ -156,12 +157,20 @@ impl Stage {
         }
     }
 
+    /// Resizes an allocation here or in the executor.
+    pub(crate) fn resize(&self, key: Key, limits: TaskLimits) {
+        match self.shared.states().get_mut(&key) {
+            Some(StageState::Preparing(_, wanted)) => *wanted = Some(limits.after(*wanted)),
+            _ => self.shared.executor.resize(key, limits),
+        }
+    }
+
     /// Deletes the directories of allocations whose exits are durable. Returns those to acknowledge to the executor.
     pub(crate) fn acknowledge(&self, mut keys: Vec<Key>) -> Vec<Key> {
         let mut states = self.shared.states();
         keys.retain(|key| match states.get(key) {
             None => true,
-            Some(StageState::Preparing(_)) => false,
+            Some(StageState::Preparing(..)) => false,
             Some(StageState::Ended | StageState::Handed(_)) => {
                 let path = self.shared.path(*key);
                 tokio::task::spawn_blocking(move || fs::remove_dir_all(path));
@@ -222,7 +231,7 @@ impl Stage {
     /// Cancels all staging. The affected tasks are reported as evicted.
     pub(crate) fn shutdown(&self) {
         for state in self.shared.states().values() {
-            if let StageState::Preparing(stop) = state {
+            if let StageState::Preparing(stop, _) = state {
                 stop.send_replace(Some(Outcome::Evicted));
             }
         }
@@ -263,7 +272,9 @@ impl Shared {
                 None => StageState::Handed(spec.collect.clone()),
                 Some(_) => StageState::Ended,
             };
-            states.insert(key, state);
+            if let Some(StageState::Preparing(_, Some(limits))) = states.insert(key, state) {
+                launch.resize(limits);
+            }
             if outcome.is_none() {
                 // Start under the lock, so that a concurrent stop reaches either the stage or the executor.
                 self.executor.start(vec![launch]);

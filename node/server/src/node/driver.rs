@@ -12,13 +12,14 @@ use starling_core::clock::Clock;
 use starling_core::convert::views;
 use starling_core::handle::{EventLog, Request};
 use starling_engine::{
-    CommandError, CpuTime, Effect, Effects, Engine, HostSample, Input, Reply, RequestId, Settled,
-    TaskEvent, VolumeEvent,
+    CommandError, Effect, Effects, Engine, EventKind, Input, Reply, RequestId, Settled, TaskEvent,
+    VolumeEvent,
 };
-use starling_exec::{ExecEvent, ExecEvents, Executor as _, Executors, Launch};
+use starling_exec::{ExecEvent, ExecEvents, Executor as _, Executors, Launch, TaskLimits};
 use starling_net::NetEvent;
+use starling_placement::Capability;
 use starling_services::ForProcesses;
-use starling_wire::{Epoch, NodeId, NodeStatic, Outcome, TaskId, Time};
+use starling_wire::{NodeId, NodeStatic, Outcome, Time};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::clones::CloneDetector;
@@ -26,6 +27,7 @@ use super::decisions::Decisions;
 use super::journal::{Journal, Stored};
 use super::launch::{launch, to_task_event};
 use super::links::Links;
+use super::sensors::Sensors;
 use super::storage::Storage;
 use super::task_rules::TaskRules;
 use crate::content::{Contents, Stage};
@@ -40,13 +42,6 @@ const EXEC_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of refusals tracked for that purpose.
 const MAX_LOGGED_REFUSALS: usize = 256;
-
-/// One sample from the sensors.
-pub struct Sensed {
-    /// The CPU time of each running task.
-    pub tasks: Vec<(TaskId, Epoch, CpuTime)>,
-    pub host: HostSample,
-}
 
 /// The components of the driver.
 pub struct Parts {
@@ -70,12 +65,14 @@ pub struct Parts {
     pub volume_events: (mpsc::Sender<VolumeEvent>, mpsc::Receiver<VolumeEvent>),
     /// Task progress scraped from metrics endpoints.
     pub scraped: mpsc::Receiver<ExecEvent>,
-    pub samples: mpsc::Receiver<Sensed>,
+    pub sensors: Sensors,
     pub requests: mpsc::Receiver<Request>,
     pub journal: Journal,
     pub stored: mpsc::UnboundedReceiver<Stored>,
     pub storage: Storage,
     pub events: EventLog,
+    /// Signals changes of this node's tasks.
+    pub task_changes: watch::Sender<()>,
     /// Publishes the progress of joining.
     pub join: watch::Sender<JoinState>,
 }
@@ -188,9 +185,10 @@ impl Driver {
             Some(event) = self.parts.stage_events.recv() => self.exec_event(event, fx),
             Some(event) = self.parts.scraped.recv() => self.exec_event(event, fx),
             Some(event) = self.parts.volume_events.1.recv() => self.feed(Input::Volume(event), fx),
-            Some(sensed) = self.parts.samples.recv() => {
-                self.feed(Input::CpuTimes(sensed.tasks), fx);
-                self.feed(Input::Sample(sensed.host), fx);
+            Some(sample) = self.parts.sensors.next() => {
+                sample.into_iter().for_each(|input| self.feed(input, fx));
+                self.parts.sensors.follow(&self.parts.engine);
+                self.announce_resizing(fx);
                 self.warn_of_clones();
             }
             ended = self.parts.storage.next() => {
@@ -238,12 +236,16 @@ impl Driver {
 
     fn feed(&mut self, input: Input, fx: &mut Effects) {
         let now = self.parts.clock.now();
+        if matches!(&input, Input::Task(event) if !matches!(event, TaskEvent::Progress { .. })) {
+            self.parts.task_changes.send_replace(());
+        }
         self.parts.engine.handle(now, input, fx);
     }
 
     fn request(&mut self, request: Request, fx: &mut Effects) {
         match request {
             Request::Read(read) => read(&self.parts.engine),
+            Request::Measured(input) => self.feed(Input::Sizing(input), fx),
             Request::End => self.exiting = true,
             Request::Command(command, answer) => {
                 self.last_request += 1;
@@ -251,6 +253,15 @@ impl Driver {
                 self.waiting.insert(request, answer);
                 self.feed(Input::Command { request, command }, fx);
             }
+        }
+    }
+
+    /// Adds the capability once a runner of an earlier version has been replaced.
+    fn announce_resizing(&mut self, fx: &mut Effects) {
+        let Capability { label, value, .. } = Capability::RESIZING;
+        if !self.fixed.labels.contains_key(label) && self.parts.executor.can_resize() {
+            self.fixed.labels.insert(label.to_owned(), value.to_owned());
+            self.feed(Input::Fixed(self.fixed.clone()), fx);
         }
     }
 
@@ -431,6 +442,9 @@ impl Driver {
 
     fn act(&mut self, effects: Vec<Effect>) {
         let mut leases = Vec::new();
+        if effects.iter().any(changes_tasks) {
+            self.parts.task_changes.send_replace(());
+        }
         for effect in effects {
             match effect {
                 Effect::Send { to, bytes, .. } if to == self.me => {
@@ -470,6 +484,11 @@ impl Driver {
                 }
                 Effect::Token { task, epoch, token } => {
                     self.parts.executor.token(task, epoch, token);
+                }
+                Effect::Resize(to) => {
+                    self.launch();
+                    let limits = TaskLimits::new(to.size.cpu, to.cpu_limit, to.memory_limit);
+                    self.parts.stage.resize((to.task, to.epoch), limits);
                 }
                 Effect::Lease { task, epoch, until } => {
                     leases.push((task, epoch, self.parts.clock.monotonic(until)));
@@ -554,5 +573,13 @@ impl Driver {
                 Some(_) = self.parts.exec_events.recv() => {}
             }
         }
+    }
+}
+
+/// Whether an effect starts or stops a task, or shows that a service fell asleep or woke up.
+const fn changes_tasks(effect: &Effect) -> bool {
+    match effect {
+        Effect::Event(event) => matches!(event.kind, EventKind::JobAsleep | EventKind::JobAwake),
+        _ => matches!(effect, Effect::Start { .. } | Effect::StopTask { .. }),
     }
 }

@@ -12,12 +12,16 @@ use starling_exec::{ExecEvent, Executor as _, Executors};
 use starling_wire::{Epoch, Health, HealthCheck, JobSpec, Outcome, Readiness, TaskId, Transport};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::http_get;
 
 /// Interval between updates of the task list, with and without checked tasks.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
+/// Minimum interval between those updates, however many tasks start and end.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Minimum interval between the first checks of a task that clients may be waiting for.
+const MIN_STARTUP_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum number of checks, and of concurrent probes.
 const MAX_TASKS: usize = 1_024;
 const MAX_CONCURRENT: usize = 16;
@@ -47,13 +51,14 @@ pub async fn check(engine: Handle, executors: Executors, events: mpsc::Sender<Ex
     let mut checks = JoinSet::new();
     let mut known: BTreeMap<(Key, bool), AbortHandle> = BTreeMap::new();
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT));
+    let mut changes = engine.task_changes();
     while !events.is_closed() {
-        sleep(if known.is_empty() {
-            POLL_INTERVAL.1
-        } else {
-            POLL_INTERVAL.0
-        })
-        .await;
+        let interval = match known.is_empty() {
+            true => POLL_INTERVAL.1,
+            false => POLL_INTERVAL.0,
+        };
+        sleep(MIN_POLL_INTERVAL).await;
+        let _ = timeout(interval, changes.changed()).await;
         while checks.try_join_next().is_some() {}
         let Ok(due) = engine.read(due).await else {
             continue;
@@ -123,6 +128,8 @@ struct ProbeTarget {
     port: Port,
     path: String,
     command: Vec<String>,
+    /// Whether clients may be waiting for the task, because its job sleeps or is scaled by a target.
+    is_urgent: bool,
 }
 
 impl ProbeTarget {
@@ -130,6 +137,7 @@ impl ProbeTarget {
         Self {
             port: Port::of(spec, port, Transport::Tcp),
             path: path.to_owned(),
+            is_urgent: spec.sizing.sleep_after_ms.is_some() || spec.sizing.count.is_some(),
             command,
         }
     }
@@ -152,6 +160,7 @@ impl Probe {
         let pause = Duration::from_millis(ready.interval_ms.into());
         let within = Duration::from_millis(ready.timeout_ms.into());
         let (mut reported, mut failures) = (None, 0);
+        let mut awaited_since = self.target.is_urgent.then(Instant::now);
         loop {
             let answers = self.ask(within).await.is_ok();
             failures = if answers { 0 } else { failures + 1 };
@@ -163,7 +172,9 @@ impl Probe {
                     return;
                 }
             }
-            sleep(pause).await;
+            awaited_since = awaited_since.filter(|_| !ready);
+            let early = awaited_since.map(|since| MIN_STARTUP_INTERVAL.max(since.elapsed() / 4));
+            sleep(early.map_or(pause, |early| early.min(pause))).await;
         }
     }
 
@@ -229,6 +240,7 @@ impl Probe {
             port,
             path,
             command,
+            ..
         } = &self.target;
         if !command.is_empty() {
             return self

@@ -2,14 +2,16 @@
 //! Missing or invalid counters are ignored.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use hyper::StatusCode;
 use starling_core::handle::Handle;
+use starling_core::task_port::Port;
 use starling_engine::Engine;
-use starling_exec::ExecEvent;
+use starling_engine::sizing::MEASUREMENT_INTERVAL;
+use starling_exec::{ExecEvent, Executors};
 use starling_wire::jobs::Progress;
 use starling_wire::{Epoch, Metric, TaskId};
 use tokio::net::TcpStream;
@@ -17,6 +19,7 @@ use tokio::sync::mpsc;
 
 use super::http_get;
 
+/// Interval between readings, except for jobs with a target.
 const SCRAPE_INTERVAL: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of a response body in bytes.
@@ -29,23 +32,52 @@ const MAX_UNITS: f64 = 1e15;
 
 type Key = (TaskId, Epoch);
 
+/// The counter of a job's tasks.
+#[derive(Clone)]
+struct Counter {
+    metric: Metric,
+    port: Port,
+    has_target: bool,
+    /// Whether the value is compared with a total, so that it counts from zero.
+    is_absolute: bool,
+}
+
 /// Scrapes until the event channel closes.
-pub async fn scrape(engine: Handle, events: mpsc::Sender<ExecEvent>) {
+pub async fn scrape(engine: Handle, executors: Executors, events: mpsc::Sender<ExecEvent>) {
     // Each counter's first value is its baseline, because the counter may predate the task.
     let mut first: BTreeMap<Key, f64> = BTreeMap::new();
     let mut reported: BTreeMap<Key, u64> = BTreeMap::new();
+    let (mut interval, mut waited) = (SCRAPE_INTERVAL, Duration::ZERO);
+    let executors = &executors;
     loop {
-        tokio::time::sleep(SCRAPE_INTERVAL).await;
-        let Ok(due) = engine.read(due).await else {
+        tokio::time::sleep(interval).await;
+        let Ok(mut due) = engine.read(due).await else {
             continue;
         };
         first.retain(|key, _| due.iter().any(|(known, _)| known == key));
         reported.retain(|key, _| first.contains_key(key));
-        let read = stream::iter(due).map(|(key, metric)| async move { (key, read(&metric).await) });
+        waited += interval;
+        if waited < SCRAPE_INTERVAL {
+            due.retain(|(_, counter)| counter.has_target);
+        } else {
+            waited = Duration::ZERO;
+        }
+        interval = match due.iter().any(|(_, counter)| counter.has_target) {
+            true => MEASUREMENT_INTERVAL,
+            false => SCRAPE_INTERVAL,
+        };
+        let read = stream::iter(due).map(|(key, counter)| async move {
+            let at = counter.port.address(executors, key).await.ok()?;
+            Some((key, read(at, &counter.metric).await?, counter.is_absolute))
+        });
         let mut read = read.buffer_unordered(MAX_CONCURRENT);
-        while let Some((key, shown)) = read.next().await {
-            let Some(shown) = shown else { continue };
-            let base = first.entry(key).or_insert(shown);
+        while let Some(reading) = read.next().await {
+            let Some((key, shown, is_absolute)) = reading else {
+                continue;
+            };
+            let base = first
+                .entry(key)
+                .or_insert(if is_absolute { 0.0 } else { shown });
             // A counter that was reset counts from zero.
             *base = if shown < *base { 0.0 } else { *base };
             let done = thousandths(shown - *base);
@@ -73,10 +105,17 @@ fn thousandths(units: f64) -> u64 {
 }
 
 /// This node's allocations whose jobs name a progress counter.
-fn due(engine: &Engine) -> Vec<(Key, Metric)> {
+fn due(engine: &Engine) -> Vec<(Key, Counter)> {
     let named = engine.hosted().filter_map(|hosted| {
-        let metric = hosted.spec?.progress.as_deref()?;
-        Some((hosted.job, metric))
+        let spec = hosted.spec?;
+        let metric = spec.progress.as_deref()?;
+        let counter = Counter {
+            metric: metric.clone(),
+            port: Port::of_metrics(spec, metric.port),
+            has_target: spec.sizing.target.is_some(),
+            is_absolute: spec.sizing.total.is_some(),
+        };
+        Some((hosted.job, counter))
     });
     let named: BTreeMap<_, _> = named.collect();
     if named.is_empty() {
@@ -84,23 +123,22 @@ fn due(engine: &Engine) -> Vec<(Key, Metric)> {
     }
     let held = engine.held().filter(|held| held.ended.is_none());
     let due = held.filter_map(|held| {
-        let metric = (*named.get(&held.task.job)?).clone();
-        Some(((held.task, held.epoch), metric))
+        let counter = named.get(&held.task.job)?.clone();
+        Some(((held.task, held.epoch), counter))
     });
     due.take(MAX_TASKS).collect()
 }
 
 /// The counter's value, if the task serves it.
-async fn read(metric: &Metric) -> Option<f64> {
-    let text = tokio::time::timeout(REQUEST_TIMEOUT, fetch(metric))
+async fn read(at: SocketAddr, metric: &Metric) -> Option<f64> {
+    let text = tokio::time::timeout(REQUEST_TIMEOUT, fetch(at, metric))
         .await
         .ok()??;
     value(&text, &metric.name)
 }
 
-async fn fetch(metric: &Metric) -> Option<String> {
-    let at = (Ipv4Addr::LOCALHOST, metric.port).into();
-    let stream = TcpStream::connect::<SocketAddr>(at).await.ok()?;
+async fn fetch(at: SocketAddr, metric: &Metric) -> Option<String> {
+    let stream = TcpStream::connect(at).await.ok()?;
     let (status, body) = http_get::get(stream, metric.path(), MAX_RESPONSE).await?;
     let fine = status == StatusCode::OK;
     fine.then(|| String::from_utf8_lossy(&body).into_owned())
@@ -153,7 +191,7 @@ mod tests {
     #[tokio::test]
     async fn the_server_may_close_right_after_responding() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
+        let at = listener.local_addr().unwrap();
         let serves = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut asked = Vec::new();
@@ -165,10 +203,10 @@ mod tests {
         };
         let metric = Metric {
             name: "done_total".to_owned(),
-            port,
+            port: at.port(),
             path: String::new(),
         };
-        let (shown, ()) = tokio::join!(read(&metric), serves);
+        let (shown, ()) = tokio::join!(read(at, &metric), serves);
         assert_eq!(shown, Some(7.0));
     }
 

@@ -47,6 +47,7 @@ impl Runner {
                 }
             }
             Request::Token(task, epoch, token) => self.fence((task, epoch), token),
+            Request::Resize(task, epoch, limits) => self.resize(now, (task, epoch), limits),
             Request::Acknowledge(keys) => keys.into_iter().for_each(|key| self.forget(key)),
             Request::Shutdown(millis) => self.leave(now, Some(Duration::from_millis(millis))),
         }
@@ -81,6 +82,9 @@ impl Runner {
         for chunk in allocations.chunks(ALLOCATIONS_PER_EVENT) {
             daemon.push(Event::Held(chunk.to_vec()));
             daemon.flush();
+        }
+        if self.settings.knows_resizing {
+            daemon.push(Event::CanResize);
         }
         daemon.push(Event::Ready(std::process::id()));
     }

@@ -175,8 +175,9 @@ impl Runner {
             weight: launch.isolation.cpu_request,
             memory: launch.memory_limit,
             pids: launch.pids_limit,
+            accounts_memory: launch.isolation.is_resizable,
         };
-        if limits.is_empty() && !is_best_effort {
+        if limits.is_empty() && !is_best_effort && !launch.isolation.is_resizable {
             if limits.weight.is_some_and(|millis| millis != DEFAULT_CPU) {
                 // In version 2, the task's processes could later prevent the runner's group from being split.
                 self.limiter(false);

@@ -1,6 +1,6 @@
 //! CPU weights of tasks without limits. Joining a control group would take longer than a short task, so such a task
 //! starts in the runner's group and moves to its own after [`WEIGH_INTERVAL`]. Nothing moves while all tasks have the
-//! default request and no limits.
+//! default request and no limits. A task that may be resized has its group from the start.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,6 +10,8 @@ use starling_wire::job::DEFAULT_CPU;
 use super::tasks::Entry;
 use crate::cgroup::Limits;
 use crate::isolation::Isolation;
+use crate::launch::TaskLimits;
+use crate::runner::Key;
 use crate::runner::core::Runner;
 use crate::runner::timers::Timer;
 
@@ -39,6 +41,26 @@ impl Weight {
 }
 
 impl Runner {
+    /// Changes the weight and the limits of a task. A running task without a group gets only the weight.
+    pub(super) fn resize(&mut self, now: Instant, key: Key, limits: TaskLimits) {
+        let running = match self.tasks.get_mut(&key) {
+            Some(Entry::Queued { launch, .. }) => return launch.resize(limits),
+            Some(Entry::Running(running)) => running,
+            Some(Entry::Ended(_)) | None => return,
+        };
+        let Some(group) = &mut running.group else {
+            running.weight.pending = Some(limits.cpu_request);
+            running.weight.is_relevant = true;
+            return self.schedule_weighing(now);
+        };
+        if let Err(error) = group.resize(limits) {
+            self.warn(&format!(
+                "cannot resize a task, so it keeps its earlier limits: {error}; check the limits of the daemon's own \
+                 control group"
+            ));
+        }
+    }
+
     pub(super) fn schedule_weighing(&mut self, now: Instant) {
         if !std::mem::replace(&mut self.is_weighing, true) {
             self.timers.add(now, WEIGH_INTERVAL, Timer::Weigh);

@@ -1,0 +1,91 @@
+//! The thread that reads the sensors, and its connection to the driver.
+
+use std::sync::Arc;
+
+use starling_core::clock::Clock;
+use starling_engine::sizing::{MEASUREMENT_INTERVAL, SizingInput, TaskUsage};
+use starling_engine::{CpuTime, Engine, HostSample, Input};
+use starling_exec::sense::{Sensor, SizedJobs};
+use tokio::sync::{mpsc, watch};
+
+use super::pressure::SharedPressure;
+
+/// CPU use, in millicores, above which the machine counts as busy.
+const BUSY_MILLICORES: u32 = 200;
+
+/// The driver's side of the sensors. The thread exits at its next reading after this is dropped.
+pub struct Sensors {
+    samples: mpsc::Receiver<Vec<Input>>,
+    sized: watch::Sender<SizedJobs>,
+}
+
+impl Sensors {
+    /// Starts the thread.
+    pub fn start(mut sensor: Sensor, pressure: Arc<SharedPressure>, clock: Clock) -> Self {
+        let (sender, samples) = mpsc::channel(1);
+        let (sized, wanted) = watch::channel(SizedJobs::new());
+        std::thread::spawn(move || {
+            loop {
+                let sized = wanted.borrow().clone();
+                let sample = read(&mut sensor, &sized, &pressure, clock);
+                if sender.blocking_send(sample).is_err() {
+                    return;
+                }
+                std::thread::sleep(MEASUREMENT_INTERVAL);
+            }
+        });
+        Self { samples, sized }
+    }
+
+    /// The inputs of the next sample. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<Vec<Input>> {
+        self.samples.recv().await
+    }
+
+    /// Selects the jobs whose usage is part of every sample.
+    pub(super) fn follow(&self, engine: &Engine) {
+        let sized = engine.hosted().filter_map(|hosted| {
+            let sizing = &hosted.spec?.sizing;
+            (!sizing.is_default()).then(|| (hosted.job, sizing.file.clone()))
+        });
+        self.sized.send_replace(sized.collect());
+    }
+}
+
+fn read(
+    sensor: &mut Sensor,
+    sized: &SizedJobs,
+    pressure: &SharedPressure,
+    clock: Clock,
+) -> Vec<Input> {
+    let sample = sensor.sense();
+    pressure.set_busy(sample.cpu_used_millis > BUSY_MILLICORES);
+    let times = sensor.tasks().into_iter().map(|task| {
+        let time = CpuTime {
+            over: task.over,
+            lost: task.lost,
+            wanted: task.wanted,
+            disk_bytes: task.disk_bytes,
+        };
+        (task.task, task.epoch, time)
+    });
+    let mut inputs = vec![Input::CpuTimes(times.collect())];
+    let usage = sensor.usage(sized).into_iter().map(|task| {
+        let mut usage = TaskUsage::default();
+        (usage.cpu, usage.memory, usage.position) = (task.cpu, task.memory, task.position);
+        usage.throttled = task.throttled;
+        (task.task, task.epoch, usage)
+    });
+    if usage.len() > 0 {
+        inputs.push(Input::Sizing(SizingInput::Usage(usage.collect())));
+    }
+    inputs.push(Input::Sample(HostSample {
+        cpu_used: sample.cpu_used_millis,
+        own_cpu_used: sample.own_cpu_used_millis,
+        memory_available: sample.memory_available,
+        disk_free: sample.disk_free,
+        pressure: pressure.at_least(sample.pressure),
+        clock_ahead: clock.behind(),
+    }));
+    inputs
+}
