@@ -41,6 +41,8 @@ capabilities! {
     ENDPOINTS: "service-endpoints" = "told", "published names";
     PROXY_PROTOCOL: "proxy-protocol" = "spoken", "the PROXY protocol";
     SHARING: "sharing" = "supported", "gangs, affinity and best-effort tasks";
+    RESIZING: "resizing" = "supported", "performance targets, automatic sizes and sleep";
+    DYNAMIC_PORTS: "dynamic-ports" = "supported", "dynamic ports";
 }
 
 impl Capability {

@@ -8,6 +8,7 @@
 //!
 //! [`order`] decides which waiting work is served first, and [`admit`](admit::admit) whether a host accepts a
 //! [`Demand`]. The rules for sharing a full cluster are in [`fairness`], [`quota`], [`preempt`], [`gang`] and [`items`].
+//! [`sizing`] chooses the size and count of tasks that have a performance target.
 
 pub mod admit;
 mod capability;
@@ -33,6 +34,7 @@ mod priority;
 pub mod quota;
 pub mod resources;
 pub mod sample;
+pub mod sizing;
 
 pub use admit::{Admission, HostState, Neighbour, Rejection, admit};
 pub use capability::Capability;

@@ -572,6 +572,9 @@ pub enum JobMessage {
     /// Bids, holds, preemption and quotas. Since protocol 8.
     #[serde(rename = "x8")]
     Sharing(Box<crate::sharing::SharingMessage>),
+    /// Measurements and resizing. Since protocol 9.
+    #[serde(rename = "x9")]
+    Sizing(Box<crate::sizing::SizingMessage>),
 }
 
 /// A node where tasks could run.

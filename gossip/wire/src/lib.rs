@@ -5,15 +5,16 @@ pub mod jobs;
 pub mod replicas;
 #[doc(hidden)]
 pub mod sharing;
+pub mod sizing;
 
 pub use codec::{Message, decode_frame, encode_frame};
 pub use starling_spec::{
     After, Condition, Container, CopyPolicy, DeviceRequest, Epoch, Health, HealthCheck, ImageId,
-    JobFile, JobSpec, Metric, Outcome, Port, Publish, Pull, Readiness, ResolvedImage, Restart,
-    RunOf, Runtime, RuntimeOptions, Scale, Schedule, Sharing, SpecError, Transport, Update,
-    UpdateProgress, Vm, Volume, VolumeCopy, VolumeHome, VolumePart, after, container, content,
-    health, job, metric, outcome, publish, readiness, runtime, runtime_options, schedule, update,
-    vm, volume_copies, volumes,
+    JobFile, JobSpec, Metric, Outcome, PerformanceTarget, Port, Publish, Pull, Readiness,
+    ResolvedImage, Restart, RunOf, Runtime, RuntimeOptions, Scale, Schedule, Sharing, Sizing,
+    SpecError, Transport, Update, UpdateProgress, Vm, Volume, VolumeCopy, VolumeHome, VolumePart,
+    after, container, content, health, job, labels, metric, outcome, publish, readiness, runtime,
+    runtime_options, schedule, update, vm, volume_copies, volumes,
 };
 pub use starling_types::{
     Aged, CodecError, ContainerRuntime, Digest, Ed25519, Freshness, IdError, JobId, Load,
@@ -40,7 +41,8 @@ pub use starling_types::record::ContainerEngine;
 /// | 6 | scouts that reject members ([`jobs::JobMessage::GroupFull`]) |
 /// | 7 | volume groups, services that move off a draining node before they stop |
 /// | 8 | priorities, holds, fair shares, quotas and gangs ([`Sharing`]) |
-pub const PROTOCOL: u32 = 8;
+/// | 9 | performance targets, resizing and sleep ([`Sizing`]) |
+pub const PROTOCOL: u32 = 9;
 
 /// The former name of [`replicas`].
 #[deprecated = "renamed to `replicas`"]

@@ -123,6 +123,9 @@ pub struct JobReplica {
     /// The task count, if the job was scaled.
     #[serde(rename = "k", default, skip_serializing_if = "Scale::is_original")]
     pub scale: Scale,
+    /// The changed sizing settings and the controller's state, if the job has any.
+    #[serde(rename = "z", default, skip_serializing_if = "Option::is_none")]
+    pub sizing: Option<Box<crate::sizing::SizingReplica>>,
 }
 
 /// Announces a job's acting owner.

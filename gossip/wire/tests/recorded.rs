@@ -171,6 +171,7 @@ fn copy() -> JobReplica {
         generation: 0,
         update: UpdateProgress::default(),
         scale: Scale::default(),
+        sizing: None,
     }
 }
 

@@ -155,6 +155,8 @@ pub enum Effect {
     Event(Event),
     /// This node has left the cluster, and the driver may exit.
     Left,
+    /// Change the size of a running task.
+    Resize(crate::sizing::Resize),
 }
 
 /// An operation on the data of volumes. Each is answered by [`VolumeEvent`](crate::VolumeEvent)s.
@@ -386,6 +388,16 @@ pub enum EventKind {
     Undrained,
     /// A task is being stopped to free capacity for another, and will be rescheduled.
     TaskPreempted,
+    /// A job's target cannot be met.
+    TargetMissed,
+    /// A job's target is met again.
+    TargetMet,
+    /// The number of a job's tasks was changed to meet its target.
+    JobScaled,
+    /// An idle service has stopped its tasks.
+    JobAsleep,
+    /// A sleeping service is starting its tasks.
+    JobAwake,
 }
 
 /// An event that is published to users and programs.

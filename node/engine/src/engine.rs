@@ -4,6 +4,7 @@ mod learn;
 mod messages;
 mod projects;
 mod replicas;
+mod sizing;
 mod volume_checks;
 mod volume_copies;
 mod volume_moves;
@@ -86,7 +87,10 @@ impl Engine {
             // Nothing is learned if the classes are fixed or disabled.
             config.gossip.table_limit = 0;
         }
-        config.fixed.protocol = PROTOCOL;
+        // A simulator may ask for an older version.
+        if !(1..PROTOCOL).contains(&config.fixed.protocol) {
+            config.fixed.protocol = PROTOCOL;
+        }
         let mut seeds = std::mem::take(&mut config.seeds);
         if !seeds.is_empty() {
             // Seeds are saved immediately, in case this run is short.
@@ -181,7 +185,7 @@ impl Engine {
                 self.with_gossip(now, fx, |g, out| g.discovered(now, peer, addr, out));
             }
             Input::Fixed(mut fixed) => {
-                fixed.protocol = PROTOCOL;
+                fixed.protocol = self.config.fixed.protocol;
                 fixed.storage_fault = self.gossip.my_fixed().storage_fault.clone();
                 self.with_gossip(now, fx, |g, out| g.set_fixed(now, fixed, out));
                 self.touched = true;
@@ -223,6 +227,7 @@ impl Engine {
             }
             Input::Volume(event) => self.volume_event(event, now, fx),
             Input::Storage { failing } => self.storage(now, failing, fx),
+            Input::Sizing(input) => self.sizing_input(input, now, fx),
         }
         self.drain_loopback(now, fx);
     }
@@ -254,6 +259,7 @@ impl Engine {
         owner.send_copies(&mut ctx);
         host.update_scouts(&mut ctx);
         self.drain_loopback(now, fx);
+        self.learn_sizes(now);
         self.learn(now, fx);
         if !self.volumes.uncompared.is_empty() {
             self.compare_volumes(now, fx);
@@ -482,6 +488,7 @@ impl Engine {
                 quota,
             } => self.set_project(&name, (weight, quota), now, fx),
             Command::Rebalance(job) => owner.request_rebalancing(job, &mut ctx),
+            Command::Sizing(command) => owner.sizing_command(command, &mut ctx),
             Command::Leave => {
                 host.leave(&mut ctx);
                 Ok(Reply::Done)

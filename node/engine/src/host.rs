@@ -11,6 +11,7 @@ mod monitor;
 mod placements;
 mod reporting;
 mod scheduler;
+mod sizing;
 mod workloads;
 
 use std::sync::Arc;
@@ -41,6 +42,7 @@ use reporting::Reporting;
 use scheduler::Scheduler;
 pub use scheduler::holds::HoldView;
 use scheduler::occupancy::ScoutSet;
+use sizing::Sizer;
 use workloads::Workloads;
 
 pub(crate) use workloads::volumes::VolumeUsers;
@@ -107,6 +109,7 @@ pub(crate) struct Host {
     reporting: Reporting,
     monitor: Monitor,
     drain: Drain,
+    sizer: Sizer,
 }
 
 impl Host {
@@ -378,6 +381,9 @@ impl Host {
     /// Marks an allocation as finished and frees its resources.
     fn end(&mut self, task: TaskId, outcome: Outcome, ctx: &Ctx<'_>) {
         let (running, now) = (self.held.running(), ctx.now);
+        if outcome.is_success() {
+            self.learn_from_finished(task, ctx);
+        }
         let Some(held) = self.held.get_mut(&task) else {
             return violated!("{task} exited but has no allocation");
         };

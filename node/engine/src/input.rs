@@ -74,6 +74,8 @@ pub enum Input {
         /// The error. `None` if the disk is writable.
         failing: Option<String>,
     },
+    /// The usage of tasks or the traffic to them was measured.
+    Sizing(crate::sizing::SizingInput),
 }
 
 /// One reading of the host's sensors.
@@ -328,6 +330,8 @@ pub enum Command {
     },
     /// Move the replicas of a service until they are spread evenly. This node must act for it.
     Rebalance(JobId),
+    /// Wake a service, or change its target.
+    Sizing(crate::sizing::SizingCommand),
 }
 
 /// The target of a stop command.

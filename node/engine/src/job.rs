@@ -3,13 +3,14 @@
 mod completion;
 mod role;
 mod search_log;
+mod sizes;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_placement::{Decision, Priority};
+use starling_placement::{Decision, Priority, Resources};
 use starling_wire::job::MAX_COUNT;
 use starling_wire::update::DEFAULT_WATCH_MS;
 use starling_wire::{
@@ -23,6 +24,7 @@ pub(crate) use completion::Completion;
 use role::Leadership;
 pub(crate) use role::{Role, Takeover};
 pub use search_log::{Offer, SearchLog};
+use sizes::Sizes;
 pub use task::{MAX_PRIOR_PLACEMENTS, PriorPlacement, Task, TaskState, TaskStatus};
 pub(crate) use task::{StoredTask, TaskMut, is_task_ready};
 
@@ -120,6 +122,7 @@ pub struct Job {
     pub(crate) first_version: Option<JobId>,
     /// The desired number of tasks, if the job was scaled.
     pub(crate) scale: Scale,
+    pub(crate) sizes: Sizes,
     /// Increases whenever an owner begins to act. It forms the upper bits of the tasks' epochs.
     pub term: u32,
     /// When the job was accepted.
@@ -194,6 +197,7 @@ impl Job {
             update: UpdateProgress::default(),
             first_version: None,
             scale: Scale::default(),
+            sizes: Sizes::default(),
             term: epoch::FIRST_TERM,
             submitted,
             finished: None,
@@ -349,6 +353,21 @@ impl Job {
         }
     }
 
+    /// The number of tasks with which a sleeping service wakes.
+    pub fn awake_count(&self) -> u32 {
+        let sizing = &self.spec.sizing;
+        sizing
+            .pinned
+            .or_else(|| Some(sizing.count?.min))
+            .unwrap_or(self.spec.count)
+    }
+
+    /// Whether the service has stopped its tasks until the next connection.
+    pub fn is_asleep(&self) -> bool {
+        let sleeps = self.spec.sizing.sleep_after_ms.is_some();
+        sleeps && self.state == JobState::Active && self.wanted() == 0
+    }
+
     /// Number of task slots, including those that were scaled away.
     #[allow(clippy::cast_possible_truncation)] // There are never more than `MAX_COUNT`.
     pub(crate) const fn len(&self) -> u32 {
@@ -358,8 +377,17 @@ impl Job {
     /// Applies a new scale. Returns the indices of the added tasks.
     pub(crate) fn rescale(&mut self, scale: Scale) -> std::ops::Range<u32> {
         self.scale = self.scale.max(scale);
+        self.add_slots(self.scale.count.max(scale.count))
+    }
+
+    /// Adds pending tasks until there are `count`, without changing the desired number.
+    fn add_slots(&mut self, count: u32) -> std::ops::Range<u32> {
         let before = self.len();
-        let count = before.max(self.scale.count.min(MAX_COUNT));
+        let count = before.max(if self.scale.is_original() {
+            0
+        } else {
+            count.min(MAX_COUNT)
+        });
         self.tasks.resize(count as usize, Task::new());
         self.counts.pending += count - before;
         before..count
@@ -476,6 +504,12 @@ impl Job {
         let content = |job: &Self| JobSpec {
             container: container(job),
             sharing: sharing(job),
+            sizing: job.spec.sizing.specified(),
+            need: Resources {
+                cpu: job.spec.sizing.cpu.map_or(job.spec.need.cpu, |_| 0),
+                memory: job.spec.sizing.memory.map_or(job.spec.need.memory, |_| 0),
+                disk: job.spec.need.disk,
+            },
             replaces: None,
             key: String::new(),
             count: 0,

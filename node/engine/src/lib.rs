@@ -31,6 +31,7 @@ mod replicas;
 mod saved;
 pub mod schedule;
 mod scout;
+pub mod sizing;
 #[cfg(test)]
 mod testing;
 mod text;

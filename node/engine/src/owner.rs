@@ -7,6 +7,7 @@ mod leases;
 mod liveness;
 mod replication;
 mod scheduler;
+mod targets;
 mod timers;
 mod workloads;
 mod zones;
@@ -32,6 +33,7 @@ use scheduler::Scheduler;
 use scheduler::claim::Claimed;
 use scheduler::offers::Offer;
 pub use scheduler::predictions::Predictions;
+use targets::Targets;
 use timers::{Timer, Timers};
 use workloads::Workloads;
 pub use workloads::rebalance::Imbalance;
@@ -50,6 +52,7 @@ pub(crate) struct Owner {
     leases: Leases,
     liveness: Liveness,
     workloads: Workloads,
+    targets: Targets,
 }
 
 impl Owner {
@@ -252,6 +255,7 @@ impl Owner {
                 Timer::RunLookup(job) => self.end_lookup(job, ctx),
                 Timer::Update(job) => self.on_update_due(job, ctx),
                 Timer::Fill(job) | Timer::Supervise(job) => self.fill(job, ctx),
+                Timer::Target(job) => self.on_target_due(job, ctx),
                 Timer::Moves => self.on_moves_due(ctx),
                 Timer::Holds => self.placer().renew_holds(ctx),
                 Timer::Victims(job) => self.placer().on_costs_timeout(job, ctx),

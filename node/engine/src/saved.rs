@@ -86,6 +86,8 @@ struct JobRow {
     scale: Scale,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     first_version: Option<JobId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sizing: Option<Box<starling_wire::sizing::SizingReplica>>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde hands it over by reference.
@@ -344,6 +346,7 @@ pub(crate) fn save_job(job: &Job) -> Save {
             update: job.update,
             scale: job.scale,
             first_version: job.first_version,
+            sizing: job.sizing_replica(),
         },
     )
 }
@@ -472,6 +475,7 @@ fn job(id: JobId, row: JobRow) -> Job {
         ..Job::new(id, row.spec.into(), taker, row.owners, row.submitted)
     };
     job.rescale(scale);
+    job.restore_sizing(row.sizing.as_deref());
     job
 }
 

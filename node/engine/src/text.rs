@@ -55,6 +55,11 @@ pub(crate) fn amounts(amounts: &Amounts) -> String {
     texts.collect::<Vec<_>>().join(",")
 }
 
+/// Formats millicores as cores: `0.25`, `1.5`, `2`.
+pub(crate) fn cores(millis: u32) -> String {
+    (f64::from(millis.div_ceil(10)) / 100.0).to_string()
+}
+
 /// `project NAME`, or a description of the jobs without one.
 pub(crate) fn project(name: &str) -> String {
     match name {

@@ -36,3 +36,8 @@ pub(crate) const fn knows_v7(fixed: &NodeStatic) -> bool {
 pub(crate) const fn knows_v8(fixed: &NodeStatic) -> bool {
     fixed.protocol >= 8
 }
+
+/// Whether a node supports version 9: performance targets, resizing and sleep.
+pub(crate) const fn knows_v9(fixed: &NodeStatic) -> bool {
+    fixed.protocol >= 9
+}

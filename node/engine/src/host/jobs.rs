@@ -60,6 +60,12 @@ impl HostedJobs {
         self.get(job)?.spec.as_ref()
     }
 
+    pub(super) fn set_spec(&mut self, job: JobId, spec: Arc<JobSpec>) {
+        if let Some(entry) = self.jobs.get_mut(&job) {
+            entry.spec = Some(spec);
+        }
+    }
+
     /// Replaces the owners of a job.
     pub(super) fn set_owners(&mut self, job: JobId, owners: Vec<NodeId>) {
         let Some(entry) = self.jobs.get_mut(&job) else {

@@ -12,6 +12,7 @@ use super::monitor::cpu::CpuMeter;
 use super::monitor::pressure::Mark;
 use super::monitor::progress::Work;
 use super::monitor::slowdown::LimitStatus;
+use super::sizing::meter::UsageMeter;
 use crate::demand::{Demand, demand_from};
 use crate::input::RecoveredTask;
 use crate::invariant::{invariant, violated};
@@ -72,6 +73,8 @@ pub(super) struct Allocation {
     /// The start of its run, if that was observed.
     pub(super) start: Option<Mark>,
     pub(super) cpu: CpuMeter,
+    /// Its usage and its sizing state, once it has either.
+    pub(super) usage: Option<Box<UsageMeter>>,
     /// The state of its slowdown limit, once monitored.
     pub(super) watched: Option<LimitStatus>,
     /// The progress that it reported.
@@ -112,6 +115,7 @@ impl Allocation {
             since: row.since,
             start: None,
             cpu: CpuMeter::default(),
+            usage: None,
             watched: None,
             work: None,
             token: 0,
@@ -260,6 +264,19 @@ impl Placements {
         (held.stage, held.since, held.ended) = (stage, now, None);
         let held = held.clone();
         self.count(&held);
+    }
+
+    /// Changes the request of an unfinished allocation.
+    pub(super) fn resize(&mut self, task: TaskId, size: Resources) {
+        let Some(held) = self.held.get_mut(&task).filter(|held| !held.is_finished()) else {
+            return violated!("cannot resize {task}: it does not run");
+        };
+        let before = std::mem::replace(&mut held.grant.demand.resources, size);
+        let total = match held.priority() {
+            Priority::BestEffort => &mut self.best_effort,
+            _ => &mut self.reserved,
+        };
+        *total = total.minus(&before).plus(&size);
     }
 
     /// Marks an allocation as finished and frees its resources.

@@ -1,7 +1,7 @@
 //! The host's side of scheduling: admission of claims, the waitlist, offers of capacity, holds and preemption.
 
 mod bids;
-mod capacity;
+pub(super) mod capacity;
 mod claims;
 mod hold_requests;
 pub(super) mod holds;

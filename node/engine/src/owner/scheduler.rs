@@ -29,6 +29,7 @@ use starling_wire::{JobId, NodeId, TaskId, Time};
 use super::Owner;
 use super::jobs::Jobs;
 use super::timers::{Timer, Timers};
+use crate::context::Ctx;
 use crate::counters::Counters;
 use crate::demand::asks_hosts;
 use crate::job::{QueueKey, Task};
@@ -112,6 +113,18 @@ impl Owner {
             timers: &mut self.timers,
             counters: &mut self.counters,
             partitions: self.liveness.partitions_mut(),
+        }
+    }
+}
+
+impl Placer<'_> {
+    /// Starts the placement of a job's queued tasks again, because their size has changed.
+    pub(super) fn requeue(&mut self, key: QueueKey, ctx: &mut Ctx<'_>) {
+        let queued = self.scheduler.queued(&key);
+        if !queued.is_empty() {
+            self.release_holds(key.job, ctx);
+            self.scheduler.cancel_placement(&key);
+            self.scheduler.enqueue(key, queued);
         }
     }
 }
@@ -210,6 +223,11 @@ impl Scheduler {
     /// Records a placement that this scheduler did not make.
     pub(super) fn add_placement(&mut self, node: NodeId, task: TaskId) {
         self.placements.insert(node, task);
+        self.accounts.touch();
+    }
+
+    /// The size of a placement, or the growth that a job waits for, has changed.
+    pub(super) const fn on_resized(&mut self) {
         self.accounts.touch();
     }
 

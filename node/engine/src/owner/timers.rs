@@ -57,6 +57,8 @@ pub(super) enum Timer {
     Usage,
     /// A gang, or a service on each node, is checked.
     Supervise(JobId),
+    /// The measurements of a job with sizing settings are evaluated.
+    Target(JobId),
 }
 
 /// Pending timers. Timers that are due at the same time fire in the order of [`Timer`].

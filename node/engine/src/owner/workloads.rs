@@ -2,7 +2,7 @@
 
 mod each_node;
 mod gangs;
-mod moves;
+pub(super) mod moves;
 mod prerequisites;
 pub(super) mod rebalance;
 mod replica_limit;
@@ -61,12 +61,17 @@ impl Workloads {
         self.moves.forget_job(job);
     }
 
+    /// Whether a task of the job is being moved.
+    pub(super) fn has_moves(&self, job: JobId) -> bool {
+        self.moves.has_job(job)
+    }
+
     pub(super) const fn rebalanced(&self) -> u64 {
         self.rebalancing.moves()
     }
 
     /// Sets a recurring timer, unless it is already set.
-    fn set_timer(&mut self, at: Time, timer: Timer, timers: &mut Timers) {
+    pub(super) fn set_timer(&mut self, at: Time, timer: Timer, timers: &mut Timers) {
         if self.timers.insert(timer) {
             timers.set(at, timer);
         }
@@ -86,7 +91,7 @@ impl Workloads {
     }
 
     /// The job that is replacing another, or has replaced it.
-    fn successor<'a>(&self, id: JobId, jobs: &'a Jobs) -> Option<&'a Job> {
+    pub(super) fn successor<'a>(&self, id: JobId, jobs: &'a Jobs) -> Option<&'a Job> {
         let next = jobs.get(&self.updates.successor(id)?)?;
         (next.state == JobState::Active || next.update.complete).then_some(next)
     }

@@ -93,6 +93,29 @@ impl Peaks {
     }
 }
 
+/// The time that a task has lost to its own CPU limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Throttling {
+    /// The measured period, and the part of it that was lost.
+    over: Duration,
+    lost: Duration,
+    /// Whether the limit is below one core, so that it slows even a single thread.
+    is_likely: bool,
+}
+
+impl Throttling {
+    /// The share of the time since an earlier reading that the task would have needed without its limit. `None` if the
+    /// task was probably throttled, but was not measured for long enough.
+    pub(super) fn needed_since(self, before: Self) -> Option<f64> {
+        let over = self.over.saturating_sub(before.over);
+        if over < MIN_SPAN {
+            return (!self.is_likely).then_some(1.0);
+        }
+        let lost = self.lost.saturating_sub(before.lost);
+        Some(1.0 - lost.div_duration_f64(over)).filter(|share| *share > 0.0)
+    }
+}
+
 /// A running task's CPU time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::host) struct CpuMeter {
@@ -102,13 +125,24 @@ pub(in crate::host) struct CpuMeter {
     /// The reading at the end of the last span, and the number of spans.
     counted: (CpuTime, usize),
     peaks: Peaks,
+    pub(super) throttling: Throttling,
 }
 
 impl CpuMeter {
+    /// Records the task's CPU limit in millicores.
+    pub(in crate::host) fn set_limit(&mut self, limit: Option<u32>) {
+        self.throttling.is_likely = limit.is_some_and(|millis| millis < 1_000);
+    }
+
+    /// Records the total time that the task had lost to its CPU limit at the last reading.
+    pub(in crate::host) const fn set_throttled(&mut self, lost: Duration) {
+        self.throttling.lost = lost;
+    }
+
     /// Adds a reading. Returns the mean number of runnable threads if a span is complete.
-    fn take(&mut self, total: CpuTime) -> Option<f64> {
+    pub(super) fn take(&mut self, total: CpuTime) -> Option<f64> {
         let step = total.since(self.total);
-        self.total = total;
+        (self.total, self.throttling.over) = (total, total.over);
         if let Some(now) = step.share() {
             #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
             self.peaks.add(step.over, (1e3 * now.threads) as u32);

@@ -1,15 +1,18 @@
 //! Converts the progress reports of a task to rates. Each span is measured together with the pressure on the host.
 //! Tasks that never exit can thus be learned from, and a task with twice the work does not count as half as fast.
+//!
+//! A class's speed must not depend on a job's settings or load. So time that a task loses to its own CPU limit is
+//! subtracted, and for a service only the time in which it is busy counts.
 
 use std::time::Duration;
 
 use starling_wire::jobs::Progress;
-use starling_wire::{Epoch, TaskId, Time};
+use starling_wire::{Epoch, JobSpec, Restart, TaskId, Time};
 
+use super::cpu::{CpuMeter, Throttling};
 use super::pressure::{Mark, Measured, Measurement, PressureHistory};
 use crate::host::Host;
 use crate::host::placements::{Allocation, Stage};
-use crate::input::CpuTime;
 
 /// Lengths of the measured spans. The last one repeats.
 const SPANS: [Duration; 3] = [
@@ -21,7 +24,7 @@ const SPANS: [Duration; 3] = [
 /// The readings that accompany a progress report.
 struct Meters<'a> {
     pressure: &'a PressureHistory,
-    cpu: CpuTime,
+    cpu: CpuMeter,
 }
 
 /// A task's work as it reports it.
@@ -30,6 +33,9 @@ pub(in crate::host) struct Work {
     /// The start of the current span. `done` is the progress at that time, in thousandths of a unit.
     since: Mark,
     done: u64,
+    throttling: Throttling,
+    /// Whether its progress depends on the requests that it gets.
+    is_service: bool,
     /// How many spans were measured.
     spans: usize,
     reported: Progress,
@@ -41,6 +47,8 @@ impl Work {
         Self {
             since,
             done: 0,
+            throttling: Throttling::default(),
+            is_service: false,
             spans: 0,
             reported: Progress::default(),
         }
@@ -94,15 +102,25 @@ impl Work {
             return None;
         }
         self.reported.rate = ((milli as f64 / seconds) as u64).max(1);
-        let met = host.pressure.since(&self.since, host.cpu, now);
-        *self = Self {
-            since: host.pressure.mark(host.cpu, now),
-            done: self.reported.done,
-            spans: self.spans + 1,
-            reported: self.reported,
+        let met = host.pressure.since(&self.since, host.cpu.total, now);
+        let busy = match self.is_service {
+            true => met.cpu.map(|cpu| cpu.threads),
+            false => host.cpu.throttling.needed_since(self.throttling),
         };
-        Some(Measured::Ran(seconds / (milli as f64 / 1e3), met))
+        *self = Self {
+            since: host.pressure.mark(host.cpu.total, now),
+            done: self.reported.done,
+            throttling: host.cpu.throttling,
+            spans: self.spans + 1,
+            ..*self
+        };
+        Some(Measured::Ran(busy? * seconds / (milli as f64 / 1e3), met))
     }
+}
+
+/// Whether a job's tasks wait for requests.
+fn is_service(spec: &JobSpec) -> bool {
+    spec.restart == Restart::Always || !spec.publish.is_empty() || !spec.expose.is_empty()
 }
 
 impl Allocation {
@@ -112,15 +130,17 @@ impl Allocation {
         pressure: &PressureHistory,
         now: Time,
     ) -> Option<Measurement> {
-        let cpu = self.cpu.total;
+        let cpu = self.cpu;
         let host = Meters { pressure, cpu };
         let reported = self.work.as_mut().and_then(|work| work.end(&host, now));
         // Total run times must not be mixed with the per-unit times of a class that reports progress.
         let what = reported.unwrap_or_else(|| {
             // The conditions before a restart of the daemon are unknown.
             let start = self.start?;
-            let met = pressure.since(&start, cpu, now);
-            Some(Measured::Ran(now.since(start.at).as_secs_f64(), met))
+            let met = pressure.since(&start, cpu.total, now);
+            let needed = cpu.throttling.needed_since(Throttling::default())?;
+            let seconds = needed * now.since(start.at).as_secs_f64();
+            Some(Measured::Ran(seconds, met))
         })?;
         Some(Measurement {
             class: self.class_name().to_owned(),
@@ -144,23 +164,27 @@ impl Host {
         if held.epoch != epoch || *held.stage() != Stage::Running {
             return;
         }
-        let cpu = held.cpu.total;
+        let cpu = held.cpu;
+        let is_service = self.jobs.spec(&task.job).is_some_and(|it| is_service(it));
         let Some(work) = &mut held.work else {
             // The task started before the daemon did, so the conditions of its earlier work are unknown.
             held.work = Some(Work {
                 done: reported.done,
+                throttling: cpu.throttling,
+                is_service,
                 reported,
-                ..Work::begin(self.monitor.pressure.mark(cpu, now))
+                ..Work::begin(self.monitor.pressure.mark(cpu.total, now))
             });
             return;
         };
-        let first = work.reported().is_none();
+        work.is_service = is_service;
+        let (first, spans) = (work.reported().is_none(), work.spans);
         let host = Meters {
             pressure: &self.monitor.pressure,
             cpu,
         };
         let measured = work.update(reported, &host, now);
-        if first || measured.is_some() {
+        if first || work.spans > spans {
             self.reporting.queue(held.owner(), task);
         }
         self.monitor
@@ -176,6 +200,8 @@ impl Host {
 mod tests {
     use super::*;
     use crate::host::monitor::pressure::Conditions;
+    use crate::input::CpuTime;
+    use crate::testing::{A, allocation_row};
 
     fn at(seconds: u64) -> Time {
         Time::ZERO + Duration::from_secs(seconds)
@@ -189,7 +215,7 @@ mod tests {
     }
 
     fn meters(pressure: &PressureHistory) -> Meters<'_> {
-        let cpu = CpuTime::default();
+        let cpu = CpuMeter::default();
         Meters { pressure, cpu }
     }
 
@@ -238,6 +264,68 @@ mod tests {
         assert_eq!((work.end(&host, at(2)), work.reported()), (None, None));
         work.update(reported(8_000), &host, at(1));
         assert_eq!(work.end(&host, at(2)), Some(ran(0.25, 0.0)));
+    }
+
+    /// Adds a reading to a meter. The arguments are totals in milliseconds.
+    fn measure(cpu: &mut CpuMeter, over: u64, wanted: u64, throttled: u64) {
+        cpu.take(CpuTime {
+            over: Duration::from_millis(over),
+            wanted: Duration::from_millis(wanted),
+            ..CpuTime::default()
+        });
+        cpu.set_throttled(Duration::from_millis(throttled));
+    }
+
+    fn seconds(measured: Option<Measured>) -> Option<f64> {
+        match measured? {
+            Measured::Ran(seconds, _) => Some(seconds),
+            _ => None,
+        }
+    }
+
+    #[test]
+    fn a_cpu_limit_does_not_lengthen_the_learned_run_time() {
+        let pressure = PressureHistory::default();
+        let run = |limit, over, throttled| {
+            let mut held = Allocation::new(allocation_row(A, 0), 0, Stage::Running, at(0));
+            held.start = Some(pressure.mark(CpuTime::default(), at(0)));
+            held.cpu.set_limit(Some(limit));
+            measure(&mut held.cpu, over, over - throttled, throttled);
+            seconds(held.measured(&pressure, at(8)).map(|it| it.what))
+        };
+        assert_eq!(run(250, 4_000, 3_000), Some(2.0));
+        assert_eq!(run(1_000, 4_000, 0), Some(8.0));
+        // Without a reading, a run counts only if one thread cannot reach the limit.
+        assert_eq!((run(250, 0, 0), run(1_000, 0, 0)), (None, Some(8.0)));
+    }
+
+    #[test]
+    fn each_span_is_corrected_by_its_own_throttling() {
+        let pressure = PressureHistory::default();
+        let (mut work, mut host) = (begin(&pressure, at(0)), meters(&pressure));
+        measure(&mut host.cpu, 8_000, 2_000, 6_000);
+        let throttled = work.update(reported(4_000), &host, at(8));
+        measure(&mut host.cpu, 24_000, 18_000, 6_000);
+        let free = work.update(reported(36_000), &host, at(24));
+        assert_eq!([throttled, free].map(seconds), [Some(0.5); 2]);
+    }
+
+    #[test]
+    fn a_service_has_the_same_speed_under_any_load() {
+        let pressure = PressureHistory::default();
+        let per_unit = |units: u64, over| {
+            let (mut work, mut host) = (begin(&pressure, at(0)), meters(&pressure));
+            work.is_service = true;
+            measure(&mut host.cpu, over, units * 125, 0);
+            let measured = work.update(reported(units * 1_000), &host, at(8));
+            assert_eq!(work.reported().map(|it| it.rate), Some(units * 125));
+            seconds(measured)
+        };
+        assert_eq!(
+            [1, 32].map(|units| per_unit(units, 8_000)),
+            [Some(0.125); 2]
+        );
+        assert_eq!(per_unit(1, 0), None);
     }
 
     #[test]

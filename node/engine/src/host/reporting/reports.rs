@@ -31,6 +31,7 @@ impl Host {
             );
         }
         self.update_holds(ctx);
+        self.feed_starved(ctx);
         // Otherwise offers go first, so that the load in the reports does not show the same capacity as free.
         if self.scheduler.take_freed() {
             self.offer_capacity(ctx);
@@ -52,7 +53,10 @@ impl Host {
                 ctx.send(owner, JobMessage::Reports { items, load, heir });
             }
         };
-        for (owner, task) in self.reporting.take_unsent() {
+        let unsent = self.reporting.take_unsent();
+        // A new acting owner must know the size of a task when it counts the task.
+        self.report_usage(unsent.iter().map(|(_, task)| *task), ctx);
+        for (owner, task) in unsent {
             let Some(held) = self.held.get_mut(&task) else {
                 continue;
             };

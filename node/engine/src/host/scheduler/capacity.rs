@@ -79,6 +79,18 @@ impl Host {
         capacity
     }
 
+    /// The resources by which a task may grow. While projects compete, capacity goes to their waiting tasks.
+    pub(in crate::host) fn capacity_for_growth(
+        &self,
+        priority: Priority,
+        ctx: &Ctx<'_>,
+    ) -> Resources {
+        match self.scheduler.is_contested(priority) {
+            true => Resources::default(),
+            false => self.capacity_for(None, priority, ctx).resources,
+        }
+    }
+
     /// The resources that all best-effort tasks together may request: those that are unreserved, and reserved CPU that
     /// is expected to stay idle.
     pub(super) fn reclaimable(&self, ctx: &Ctx<'_>) -> Resources {
@@ -117,7 +129,7 @@ impl Host {
 }
 
 /// Sets a variable in the copy of a spec that is handed to the executor.
-pub(super) fn set_variable(spec: &mut Arc<JobSpec>, name: String, value: String) {
+pub(in crate::host) fn set_variable(spec: &mut Arc<JobSpec>, name: String, value: String) {
     let spec = Arc::make_mut(spec);
     spec.original = None;
     spec.env.insert(name, value);

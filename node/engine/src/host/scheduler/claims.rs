@@ -278,6 +278,7 @@ impl Host {
         );
         self.jobs
             .hold(task.job, owners, epoch::term_of(epoch), Some(spec));
+        self.on_settings(task.job, &spec.sizing, ctx);
         let row = AllocationRow {
             epoch,
             owner,

@@ -125,9 +125,12 @@ impl Host {
                 .get(&task.job)
                 .and_then(|entry| entry.spec.clone());
             // A gang's members start only together.
-            let Some(spec) = spec.filter(|spec| !spec.sharing.gang) else {
+            let Some(mut spec) = spec.filter(|spec| !spec.sharing.gang) else {
                 continue;
             };
+            if let Some(held) = self.held.get(&task).filter(|_| !spec.sizing.is_default()) {
+                Arc::make_mut(&mut spec).need = held.demand().resources;
+            }
             let items = self.assign_again(&spec, ctx);
             let lost = self
                 .held

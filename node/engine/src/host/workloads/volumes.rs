@@ -86,6 +86,7 @@ impl Host {
     pub(in crate::host) fn start(&mut self, mut start: Effect, ctx: &mut Ctx<'_>) {
         if let Effect::Start { task, spec, .. } = &mut start {
             self.add_item_variables(*task, spec);
+            self.prepare_sizing(*task, spec, ctx);
         }
         match &start {
             Effect::Start { task, spec, .. } if spec.kept_volumes().next().is_some() => {

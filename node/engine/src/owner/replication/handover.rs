@@ -127,6 +127,7 @@ impl Owner {
             generation: job.generation,
             update: job.update,
             scale: job.scale,
+            sizing: job.sizing_replica(),
         };
         let before = job.owners.clone();
         self.follow(id, next, &copy, ctx);

@@ -66,6 +66,7 @@ impl Owner {
         if let Some(job) = self.jobs.remove(&id) {
             self.replication.forget_job(&job);
             self.workloads.forget_job(&job);
+            self.targets.forget(id);
             self.refill_predecessor(&job.spec, ctx);
 
             ctx.fx.saves.extend(self.leases.forget_job(id));
@@ -281,6 +282,7 @@ impl Owner {
         self.watch_schedule(id, ctx.now);
         self.watch_update(id, ctx.now);
         self.recount_soon(id, ctx);
+        self.watch_target(id, ctx);
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
@@ -467,6 +469,7 @@ impl Owner {
         }
         let key = job.queue_key();
         job.role = Role::STANDBY;
+        job.sizes.placements.clear();
         job.waits = None;
         job.search = None;
         let mut places: Vec<(Option<NodeId>, TaskId)> = Vec::new();
@@ -488,6 +491,7 @@ impl Owner {
         self.scheduler.step_down(&key);
         self.liveness.forget_job(id);
         self.workloads.step_down(id);
+        self.targets.forget(id);
     }
 
     /// Sends the acting owner to a host that reported to this node instead.

@@ -15,7 +15,7 @@ use crate::job::Job;
 use crate::owner::timers::Timer;
 use crate::owner::{Owner, zones};
 use crate::schedule::has_open_step;
-use crate::versions::{knows_v2, knows_v3, knows_v4, knows_v7, knows_v8};
+use crate::versions::{knows_v2, knows_v3, knows_v4, knows_v7, knows_v8, knows_v9};
 
 impl Owner {
     /// Chooses the other owners of a job that this node accepts. The same nodes are reused as long as they are alive.
@@ -310,6 +310,7 @@ pub(in crate::owner) fn can_own(spec: &JobSpec, node: &NodeId, ctx: &Ctx<'_>) ->
     (spec.schedule.is_none() || fixed(knows_v2))
         && (spec.replaces.is_none() || fixed(knows_v3))
         && (!needs_v8(spec, ctx) || fixed(knows_v8))
+        && (spec.sizing.is_default() || fixed(knows_v9))
         && (!needs_v4(spec) || fixed(knows_v4))
         && (!spec.schedule.as_deref().is_some_and(has_open_step) || fixed(knows_v7))
 }

@@ -262,6 +262,7 @@ pub(super) fn job_copy(
         generation: job.generation,
         update: job.update,
         scale: job.scale,
+        sizing: job.sizing_replica(),
     }
 }
 

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_placement::items::ItemRequest;
 use starling_placement::quota::Request;
-use starling_placement::{Amounts, Decision, Priority};
+use starling_placement::{Amounts, Decision, Priority, Resources};
 use starling_wire::sharing::UsageReport;
 use starling_wire::{JobId, Time};
 
@@ -21,6 +22,9 @@ use crate::text;
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// Number of jobs in a row that must be over quota before the later ones are assumed to be.
 const MAX_BLOCKED: usize = 16;
+
+/// Number of parts in which the allowance for the growth of tasks is requested.
+const GROWTH_PARTS: u32 = 16;
 
 /// The unplaced tasks of a job that need allowance.
 #[derive(Clone, Copy, Default)]
@@ -93,19 +97,28 @@ impl Placer<'_> {
         else {
             return u32::MAX;
         };
-        let (account, mut left) = (
-            self.scheduler.accounts.get(project),
-            self.unused(project, quota),
-        );
-        let (own, key) = (job.spec.amounts(1), job.queue_key());
+        let (own, unused) = (job.spec.amounts(1), self.unused(project, quota));
         let tasks = |left: &Amounts| u32::try_from(left.times(&own)).unwrap_or(u32::MAX);
-        let returning = tasks(&left).min(self.unplaced(job, ctx.now).returning);
+        let returning = tasks(&unused).min(self.unplaced(job, ctx.now).returning);
+        tasks(&self.left_for(job, quota, (unused, &own), ctx)).max(returning)
+    }
+
+    /// The part of the unused allowance that no earlier job needs. It is exact unless it is less than `least`.
+    fn left_for(
+        &self,
+        job: &Job,
+        quota: &Amounts,
+        (mut left, least): (Amounts, &Amounts),
+        ctx: &Ctx<'_>,
+    ) -> Amounts {
+        let (key, priority) = (job.queue_key(), job.spec.priority());
+        let account = self.scheduler.accounts.get(&job.spec.project);
         let others = account.iter().flat_map(|account| &account.jobs);
         for other in others
             .take_while(|other| **other < key || is_service(&job.spec))
             .filter(|other| **other != key)
         {
-            let Some(other) = self.jobs.get(&other.job).filter(|_| tasks(&left) > 0) else {
+            let Some(other) = self.jobs.get(&other.job).filter(|_| left.times(least) > 0) else {
                 continue;
             };
             let (unplaced, (unit, size)) = (self.unplaced(other, ctx.now), unit_of(other));
@@ -117,7 +130,43 @@ impl Placer<'_> {
             };
             left.subtract(&unit, u64::from(unplaced.returning) + u64::from(new));
         }
-        tasks(&left).max(returning)
+        left
+    }
+
+    /// The resources by which its project's quota lets a job's tasks grow now.
+    pub(in crate::owner) fn growth_budget(&self, id: JobId, ctx: &Ctx<'_>) -> Resources {
+        let job = self
+            .jobs
+            .get(&id)
+            .filter(|job| job.spec.priority() > Priority::BestEffort);
+        let left = job.and_then(|job| {
+            let (project, quota) = (&job.spec.project, ctx.projects.quota(&job.spec.project)?);
+            let account = self.scheduler.accounts.get(project);
+            let mut jobs = account
+                .iter()
+                .flat_map(|it| &it.jobs)
+                .filter_map(|key| self.jobs.get(&key.job));
+            let unused = if jobs.any(Job::lacks_sizes) {
+                Amounts::default()
+            } else {
+                self.unused(project, quota)
+            };
+            Some((
+                quota,
+                self.left_for(job, quota, (unused, &Amounts::default()), ctx),
+            ))
+        });
+        let of = |resource: &str| {
+            let limited = left
+                .as_ref()
+                .filter(|(quota, _)| quota.iter().any(|(name, _)| name == resource));
+            limited.map_or(u64::MAX, |(_, left)| left.get(resource))
+        };
+        Resources {
+            cpu: u32::try_from(of("cpu")).unwrap_or(u32::MAX),
+            memory: of("memory"),
+            disk: 0,
+        }
     }
 
     /// Whether the quota allows a job to start a task, or its whole gang.
@@ -218,7 +267,7 @@ impl Placer<'_> {
                 .iter()
                 .filter_map(|key| self.jobs.get(&key.job))
         };
-        if jobs().any(|job| job.role.paused_until().is_some()) {
+        if jobs().any(|job| job.role.paused_until().is_some() || job.lacks_sizes()) {
             return None;
         }
         let mut report = UsageReport {
@@ -234,29 +283,39 @@ impl Placer<'_> {
             let (unplaced, (unit, size)) = (self.unplaced(job, ctx.now), unit_of(job));
             let (unit, priority) = (quota.map(|name, _| unit.get(name)), job.spec.priority());
             let mut tasks = job.counts.starting + job.counts.running;
-            if is_service(&job.spec) {
-                report.established.add(
-                    &unit,
-                    u64::from(std::mem::take(&mut tasks) + unplaced.returning),
-                );
+            if is_service(&job.spec) || job.is_resizable() {
+                let mut reserved = job.spec.amounts(unplaced.returning);
+                job.add_reserved(std::mem::take(&mut tasks), &mut reserved);
+                report
+                    .established
+                    .add(&quota.map(|name, _| reserved.get(name)), 1);
             }
-            let units = (tasks + unplaced.new).div_ceil(size);
-            let is_full = report.requests.len() == MAX_REQUESTS;
-            match report
-                .requests
-                .iter_mut()
-                .find(|it| it.priority == priority && it.unit == unit)
-            {
-                Some(same) => same.count = same.count.saturating_add(units),
-                None if units == 0 || is_full => {}
-                None => report.requests.push(Request::new(
-                    priority,
-                    unit,
-                    units,
-                    job.submitted.as_micros(),
-                )),
+            let since = job.submitted.as_micros();
+            add_request(
+                &mut report,
+                Request::new(priority, unit, (tasks + unplaced.new).div_ceil(size), since),
+            );
+            let growth = Amounts::of_tasks(&job.sizes.unfunded, &ItemRequest::new(), 1);
+            // Growth is useful in any part, and in each resource by itself.
+            for (name, _) in quota.iter().filter(|(name, _)| growth.get(name) > 0) {
+                let mut unit = Amounts::default();
+                unit.add_one(name, growth.get(name).div_ceil(GROWTH_PARTS.into()));
+                add_request(
+                    &mut report,
+                    Request::new(priority, unit, GROWTH_PARTS, since),
+                );
             }
         }
         Some(report)
+    }
+}
+
+fn add_request(report: &mut UsageReport, request: Request) {
+    let is_full = report.requests.len() == MAX_REQUESTS;
+    let mut requests = report.requests.iter_mut();
+    match requests.find(|it| it.priority == request.priority && it.unit == request.unit) {
+        Some(same) => same.count = same.count.saturating_add(request.count),
+        None if request.count == 0 || is_full => {}
+        None => report.requests.push(request),
     }
 }

@@ -236,7 +236,7 @@ impl Owner {
                 && self.scheduler.queue.get(&job.queue_key()).is_none()
             {
                 job.waits = None;
-                if !self.scheduler.claims.iter().any(|claim| claim.job == id) {
+                if !self.scheduler.claims.has_job(id) {
                     job.search = None;
                 }
             }

@@ -68,12 +68,8 @@ impl Scheduler {
     pub(super) fn placed(&self, project: &str, jobs: &Jobs) -> Usage {
         let mut usage = Usage::default();
         for (id, tasks) in self.placements.jobs() {
-            if let Some(spec) = jobs
-                .get(&id)
-                .map(|job| &job.spec)
-                .filter(|spec| spec.project == project)
-            {
-                part(&mut usage, spec).add_tasks(&spec.need, &spec.sharing.resources, tasks.into());
+            if let Some(job) = jobs.get(&id).filter(|job| job.spec.project == project) {
+                job.add_reserved(tasks, part(&mut usage, &job.spec));
             }
         }
         usage
@@ -96,12 +92,10 @@ impl Scheduler {
         {
             part(&mut usage, spec).add_tasks(&spec.need, &spec.sharing.resources, 1);
         }
-        for spec in self
-            .preemptions
-            .victims(jobs, now)
-            .filter_map(|id| spec_of(id.job))
-        {
-            part(&mut usage, spec).subtract(&spec.amounts(1), 1);
+        for id in self.preemptions.victims(jobs, now) {
+            if let Some(job) = jobs.get(&id.job).filter(|job| job.spec.project == project) {
+                part(&mut usage, &job.spec).subtract(&job.amounts_of(id.index), 1);
+            }
         }
         usage
     }
@@ -125,11 +119,11 @@ impl Scheduler {
             status.waiting = status
                 .waiting
                 .saturating_add(u32::try_from(waiting).unwrap_or(u32::MAX));
-            let placed = job.spec.amounts(job.counts.starting + job.counts.running);
-            match job.spec.priority() {
-                Priority::BestEffort => status.best_effort.add(&placed, 1),
-                _ => status.usage.add(&placed, 1),
-            }
+            let sum = match job.spec.priority() {
+                Priority::BestEffort => &mut status.best_effort,
+                _ => &mut status.usage,
+            };
+            job.add_reserved(job.counts.starting + job.counts.running, sum);
         }
         all
     }
@@ -263,9 +257,10 @@ impl Placer<'_> {
             is_valid &= task.is_some_and(|task| {
                 task.state.is_placed() && task.node == Some(from) && task.epoch == *epoch
             });
-            standing
-                .usage
-                .subtract(&job.map(|job| job.spec.amounts(1)).unwrap_or_default(), 1);
+            standing.usage.subtract(
+                &job.map(|job| job.amounts_of(id.index)).unwrap_or_default(),
+                1,
+            );
         }
         let share = standing.share();
         let agrees = is_valid && share.yields_to(claimant);

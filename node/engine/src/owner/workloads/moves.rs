@@ -1,5 +1,5 @@
 //! Replacing single replicas of a service: those on a node that is evacuated, one that a user has stopped, and one
-//! that is rebalanced.
+//! that is rebalanced or moved for its target.
 //!
 //! A move follows the job's `update` settings. With start-first the task is placed again under the same index while its
 //! old placement keeps running; that placement is then tracked here and not in the task. Moves are soft state: a host
@@ -33,10 +33,14 @@ const MAX_ATTEMPTS: u32 = 3;
 
 /// The cause of a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MoveReason {
+pub(in crate::owner) enum MoveReason {
     Evacuated,
     Stopped,
     Rebalanced,
+    /// Another node has more capacity or speed for a replica.
+    Improved,
+    /// A task with a deadline finishes sooner if it starts again elsewhere.
+    Straggling,
 }
 
 impl MoveReason {
@@ -45,6 +49,8 @@ impl MoveReason {
             Self::Evacuated => "its node is draining",
             Self::Stopped => "it was stopped on request and is being replaced",
             Self::Rebalanced => "the replicas are being spread evenly",
+            Self::Improved => "another node serves its target better",
+            Self::Straggling => "it is late, and finishes sooner on another node",
         }
     }
 }
@@ -286,18 +292,27 @@ impl Owner {
             .saturating_sub(u32::try_from(serving.count()).unwrap_or(u32::MAX))
     }
 
-    /// Moves a replica to the domain with the fewest.
-    pub(super) fn begin_rebalancing_move(&mut self, id: TaskId, ctx: &mut Ctx<'_>) {
+    /// Moves a task to a better node. A replica keeps running until its replacement is ready.
+    pub(in crate::owner) fn begin_voluntary_move(
+        &mut self,
+        id: TaskId,
+        reason: MoveReason,
+        ctx: &mut Ctx<'_>,
+    ) {
         let Some(job) = self.jobs.get_mut(&id.job) else {
             return;
         };
         let entry = job
             .task(id.index)
-            .and_then(|task| Some(Move::new(task.node?, task, MoveReason::Rebalanced, ctx.now)));
-        if let Some(entry) = entry {
+            .and_then(|task| Some(Move::new(task.node?, task, reason, ctx.now)));
+        if let Some(mut entry) = entry {
             // A claim on the same node would stop the old placement.
             job.note_moved_off(entry.node, ctx.now);
             job.asks_hosts = true;
+            if reason == MoveReason::Straggling {
+                entry.withdraw(&job.spec, ctx.now);
+                return self.add_move(id, entry, ctx);
+            }
             self.start_replacement(id, entry, ctx);
         }
     }
@@ -439,7 +454,8 @@ impl Owner {
         let is_pending = job
             .task(id.index)
             .is_some_and(|task| !task.state.is_placed());
-        let is_futile = entry.reason == MoveReason::Rebalanced && replacement == Replacement::Stuck;
+        let is_futile = matches!(entry.reason, MoveReason::Rebalanced | MoveReason::Improved)
+            && replacement == Replacement::Stuck;
         match entry.stage {
             Stage::Serving if job.state != JobState::Active => {
                 entry.stage = Stage::Withdrawn(ctx.now);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use starling_placement::Decision;
 use starling_wire::after::{After, Condition, MAX_AFTER};
 use starling_wire::jobs::JobMessage;
+use starling_wire::sizing::SizingMessage;
 use starling_wire::{JobId, JobSpec, NodeId, Time, UpdateProgress};
 
 use crate::context::Ctx;
@@ -107,7 +108,7 @@ impl Owner {
     }
 
     /// Evaluates the conditions on jobs that this node knows. Returns whether all conditions have held by now.
-    fn check_conditions(&mut self, id: JobId, ctx: &Ctx<'_>) -> bool {
+    fn check_conditions(&mut self, id: JobId, ctx: &mut Ctx<'_>) -> bool {
         let Some(job) = self.jobs.get(&id) else {
             return false;
         };
@@ -234,7 +235,7 @@ impl Owner {
 
     /// Evaluates a condition on a job that this node acts for. Returns `None` if it acts for no job of that name.
     /// Finished jobs are not taken over, so every owner answers for them while the acting one is unreachable.
-    fn holds(&self, project: &str, after: &After, ctx: &Ctx<'_>) -> Option<bool> {
+    fn holds(&self, project: &str, after: &After, ctx: &mut Ctx<'_>) -> Option<bool> {
         let is_match = |job: &&Job| {
             (job.actor == ctx.me || (job.state.is_over() && !ctx.is_alive(&job.actor)))
                 && !job.is_rolled_back()
@@ -245,6 +246,12 @@ impl Owner {
         // During an update two versions do the work of one.
         let versions: Vec<&Job> = self.jobs.values().filter(is_match).collect();
         let newest = versions.iter().max_by_key(|job| job.version_key())?;
+        if newest.spec.sizing.sleep_after_ms.is_some() {
+            ctx.send(ctx.me, SizingMessage::Wake(newest.id).into());
+        }
+        if newest.is_asleep() {
+            return Some(false);
+        }
         let of_all = |holds: fn(&Task) -> bool| {
             let tasks = versions.iter().flat_map(|job| &job.tasks);
             tasks.filter(|task| holds(task)).count() >= newest.wanted() as usize

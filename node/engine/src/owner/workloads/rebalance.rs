@@ -12,6 +12,7 @@ use starling_wire::job::Partition;
 use starling_wire::update::Order;
 use starling_wire::{JobId, JobSpec, NodeId, TaskId, Time};
 
+use super::moves::MoveReason;
 use crate::context::{Ctx, as_candidate};
 use crate::demand::need_of;
 use crate::effect::{CommandError, Reply};
@@ -87,7 +88,7 @@ fn moves_needed(
 }
 
 /// The reason why a job's replicas never move.
-fn permanent_obstacle(spec: &JobSpec) -> Option<&'static str> {
+pub(in crate::owner) fn permanent_obstacle(spec: &JobSpec) -> Option<&'static str> {
     if spec.named_volumes().next().is_some() || spec.has_anonymous_volumes() {
         Some("its replicas use volumes")
     } else if spec.partition == Partition::Stop
@@ -305,7 +306,7 @@ impl Owner {
             ..fresh
         };
         self.workloads.rebalancing.moves += 1;
-        self.begin_rebalancing_move(task, ctx);
+        self.begin_voluntary_move(task, MoveReason::Rebalanced, ctx);
         true
     }
 }

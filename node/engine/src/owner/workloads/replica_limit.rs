@@ -72,6 +72,7 @@ impl Owner {
             }
             self.follow_nodes(id, ctx);
         }
+        self.keep_found_replicas(id, ctx);
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
@@ -182,11 +183,12 @@ impl Owner {
         }
         self.restore_tasks(id, ctx);
         self.set_count(id, count, ctx);
+        self.pin(id, Some(count), ctx);
         Ok(Reply::Done)
     }
 
     /// Changes the desired number of a job's tasks on all its owners.
-    pub(super) fn set_count(&mut self, id: JobId, count: u32, ctx: &mut Ctx<'_>) {
+    pub(in crate::owner) fn set_count(&mut self, id: JobId, count: u32, ctx: &mut Ctx<'_>) {
         let Some((mut scale, others)) = self
             .jobs
             .get(&id)

@@ -282,7 +282,7 @@ impl Owner {
             operator: Operator::Is,
             values: vec![name],
         }));
-        let spec = JobSpec {
+        let mut spec = JobSpec {
             name: run.name,
             class: plan.spec.class_name(),
             constraints,
@@ -296,6 +296,7 @@ impl Owner {
         };
         let (id, owners) = (run_id(&run.of), plan.owners.clone());
         let submitted = second(run.of.planned);
+        self.choose_first_size(&mut spec, submitted, ctx);
         let mut job = Job::new(id, Arc::new(spec), plan.taker, owners, submitted);
         // If both sides of a partition start the run, the later term wins, as it does for the scheduled job.
         (job.actor, job.term) = (ctx.me, plan.term);

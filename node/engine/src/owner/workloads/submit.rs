@@ -34,6 +34,9 @@ impl Owner {
         mut spec: JobSpec,
         ctx: &mut Ctx<'_>,
     ) -> Result<(), CommandError> {
+        if !spec.sizing.is_default() {
+            spec.set_sizing(spec.sizing.specified());
+        }
         spec.imply_constraints();
         spec.sharing.preemptible = true;
         spec.check()?;
@@ -67,12 +70,14 @@ impl Owner {
             }
         };
         spec.replaces = replaces;
+        let calibration = self.choose_first_size(&mut spec, ctx.gossip.date_at(ctx.now), ctx);
         let others = others.into_iter().filter(|node| *node != ctx.me);
         let mut owners = vec![ctx.me];
         owners.extend(others.filter(|node| can_own(&spec, node, ctx)));
         // An interim owner that accepts an update may not be among the earlier job's owners.
         owners.truncate(MAX_OWNERS);
         let mut job = Job::new(id, Arc::new(spec), ctx.me, owners, ctx.now);
+        job.sizes.calibration = calibration;
         self.continue_lineage(&mut job);
         self.take(job, ctx);
         self.reply_when_stored(request, id, ctx);
@@ -116,6 +121,7 @@ impl Owner {
         self.watch_schedule(id, ctx.now);
         self.watch_update(id, ctx.now);
         self.supervise_soon(id, ctx);
+        self.watch_target(id, ctx);
     }
 
     /// The job is on disk, so its tasks may be claimed.

@@ -448,7 +448,7 @@ pub(in crate::owner) fn emit_job_event(
 
 /// Whether enough of a job's owners are reachable to continue an update. One of two is enough, so that a two-node
 /// cluster can continue with one.
-fn has_quorum(job: &Job, ctx: &Ctx<'_>) -> bool {
+pub(in crate::owner) fn has_quorum(job: &Job, ctx: &Ctx<'_>) -> bool {
     let there = job.owners.iter();
     let there = there.filter(|owner| **owner == ctx.me || ctx.is_alive(owner));
     there.count() * 2 >= job.owners.len()

@@ -142,6 +142,9 @@ impl Owner {
         if is_newer {
             self.rescale(id, copy.scale, ctx);
         }
+        if let Some(sizing) = &copy.sizing {
+            self.merge_sizing(from, (id, copy.scale), sizing, ctx);
+        }
     }
 }
 

@@ -95,6 +95,7 @@ impl Owner {
         job.update = copy.update;
         job.first_version = head.first_version;
         job.rescale(copy.scale);
+        job.restore_sizing(copy.sizing.as_deref());
         ctx.fx.saves.push(saved::save_job(&job));
         self.replication.add_job(&job, ctx.me);
 

@@ -1,0 +1,358 @@
+//! Measuring and resizing the tasks on this host.
+//!
+//! The host chooses the memory of tasks, and their CPU unless that follows the requests to a whole service. It grows
+//! them from free capacity only. In a project with a quota it reports the size that it wants, and the owner grants it.
+
+mod classes;
+pub(super) mod meter;
+mod traffic;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_placement::sizing::{RequestCounts, RightSizer};
+use starling_placement::{Priority, Resources};
+use starling_wire::sizing::SizingMessage;
+use starling_wire::{Epoch, JobId, JobSpec, NodeId, PerformanceTarget, Sizing, TaskId, Time};
+
+use super::Host;
+use super::monitor::progress::Work;
+use super::placements::Stage;
+use super::scheduler::capacity::set_variable;
+use crate::context::Ctx;
+use crate::effect::Effect;
+use crate::saved;
+use crate::sizing::estimate::SizeMeasurement;
+use crate::sizing::{Resize, TaskSize, TaskUsage, is_sized_by_owner, report_interval};
+use meter::UsageMeter;
+
+/// Maximum number of tasks in one usage report.
+const MAX_REPORTS: usize = 32;
+
+/// The sizing state that belongs to no single allocation.
+#[derive(Debug, Default)]
+pub(super) struct Sizer {
+    /// The counts that this node last sent about its traffic to each placement, and when.
+    forwarded: BTreeMap<(TaskId, Epoch), (RequestCounts, Time)>,
+    /// The tasks that want more than they have. They get freed capacity before it is offered to others.
+    starved: BTreeSet<TaskId>,
+    measured: Vec<SizeMeasurement>,
+}
+
+impl Host {
+    /// The job of a task, if it has sizing settings.
+    fn sized_spec(&self, task: TaskId) -> Option<Arc<JobSpec>> {
+        self.jobs
+            .spec(&task.job)
+            .filter(|spec| !spec.sizing.is_default())
+            .cloned()
+    }
+
+    /// The total requests of all unfinished allocations.
+    pub(crate) const fn requested(&self) -> Resources {
+        self.held.reserved().plus(&self.held.best_effort())
+    }
+
+    pub(crate) fn task_size(&self, task: TaskId) -> Option<TaskSize> {
+        let held = self.held.get(&task).filter(|held| !held.is_finished())?;
+        let reserved = held.demand().resources;
+        Some(held.usage.as_ref().map_or_else(
+            || TaskSize {
+                reserved,
+                ..TaskSize::default()
+            },
+            |meter| meter.view(reserved),
+        ))
+    }
+
+    /// Prepares the start of a task: resets its measurements, and tells a sized task how many CPUs it can get.
+    pub(super) fn prepare_sizing(&mut self, task: TaskId, spec: &mut Arc<JobSpec>, ctx: &Ctx<'_>) {
+        let Some(held) = self.held.get_mut(&task) else {
+            return;
+        };
+        held.usage = None;
+        held.cpu.set_limit(spec.cpu_limit);
+        if !spec.sizing.is_default() {
+            held.usage.get_or_insert_default().applied =
+                Some((spec.need, spec.cpu_limit, spec.memory_limit));
+            let most = spec
+                .cpu_limit
+                .unwrap_or(u32::MAX)
+                .min(ctx.gossip.my_fixed().capacity.cpu);
+            set_variable(
+                spec,
+                "STARLING_CPUS".to_owned(),
+                most.div_ceil(1_000).max(1).to_string(),
+            );
+        }
+    }
+
+    pub(crate) fn on_usage(
+        &mut self,
+        readings: Vec<(TaskId, Epoch, TaskUsage)>,
+        ctx: &mut Ctx<'_>,
+    ) {
+        let mut due = Vec::new();
+        for (task, epoch, usage) in readings {
+            let Some(held) = self
+                .current(task, epoch)
+                .filter(|held| *held.stage() == Stage::Running)
+            else {
+                continue;
+            };
+            held.cpu.set_throttled(usage.throttled);
+            let progress = held
+                .work
+                .as_ref()
+                .and_then(Work::reported)
+                .map_or(0, |it| it.done);
+            let (size, slowdown) = (
+                held.demand().resources,
+                held.cpu.recent.map_or(1.0, |it| it.slowdown),
+            );
+            let is_restored = held.start.is_none();
+            let meter = held.usage.get_or_insert_default();
+            if is_restored && meter.last.is_none() {
+                meter.sizer = RightSizer::resume(&size);
+            }
+            meter.read(ctx.now, (usage, progress), size.cpu, slowdown);
+            let Some(spec) = self.sized_spec(task) else {
+                continue;
+            };
+            let has_changed = self.size_task(task, &spec, ctx);
+            self.learn_from_running(task, &spec);
+            if has_changed
+                || self
+                    .meter(task)
+                    .is_some_and(|meter| meter.is_due(report_interval(&spec.sizing)))
+            {
+                due.push(task);
+            }
+        }
+        self.report_usage(due, ctx);
+    }
+
+    fn meter(&mut self, task: TaskId) -> Option<&mut UsageMeter> {
+        Some(self.held.get_mut(&task)?.usage.get_or_insert_default())
+    }
+
+    /// The resources by which a running task could grow now.
+    fn spare_for(&self, task: TaskId, ctx: &Ctx<'_>) -> Resources {
+        let held = self
+            .held
+            .get(&task)
+            .filter(|held| *held.stage() == Stage::Running);
+        held.map(|held| self.capacity_for_growth(held.priority(), ctx))
+            .unwrap_or_default()
+    }
+
+    /// Gives a task the size that its measurements and its ranges ask for. Returns whether its size has changed.
+    fn size_task(&mut self, task: TaskId, spec: &JobSpec, ctx: &mut Ctx<'_>) -> bool {
+        let (sizing, spare) = (&spec.sizing, self.spare_for(task, ctx));
+        let Some(held) = self
+            .held
+            .get_mut(&task)
+            .filter(|held| *held.stage() == Stage::Running)
+        else {
+            return false;
+        };
+        let has_quota =
+            held.priority() > Priority::BestEffort && ctx.projects.quota(&spec.project).is_some();
+        let (size, meter) = (held.demand().resources, held.usage.get_or_insert_default());
+        let suggested = meter.sizer.next(&size);
+        let mut wanted = size;
+        wanted.memory = sizing
+            .memory
+            .map_or(size.memory, |range| range.limit(suggested.memory));
+        if let Some(range) = sizing.cpu {
+            wanted.cpu = range.limit(match sizing.target {
+                None => suggested.cpu,
+                Some(PerformanceTarget::Finish(ms)) => {
+                    let elapsed = ctx
+                        .gossip
+                        .date_at(ctx.now)
+                        .since(sizing.since.unwrap_or_default());
+                    // Growth that the quota has denied for a whole period is not going to come.
+                    let is_denied = has_quota && meter.wanted.is_some_and(|it| it.cpu > size.cpu);
+                    let most =
+                        range.limit(
+                            size.cpu
+                                .saturating_add(if is_denied { 0 } else { spare.cpu }),
+                        );
+                    meter
+                        .pace(
+                            (size.cpu, most),
+                            sizing.total,
+                            (elapsed, Duration::from_millis(ms)),
+                        )
+                        .unwrap_or(size.cpu)
+                }
+                Some(_) => size.cpu,
+            });
+        }
+        meter.wanted = Some(wanted);
+        let allowed = if has_quota {
+            smaller(&wanted, &size)
+        } else {
+            wanted
+        };
+        self.resize(task, allowed, spec, ctx)
+    }
+
+    /// Changes a reservation as far as free capacity allows, and brings the executor up to date. Returns whether the
+    /// reservation has changed.
+    fn resize(
+        &mut self,
+        task: TaskId,
+        wanted: Resources,
+        spec: &JobSpec,
+        ctx: &mut Ctx<'_>,
+    ) -> bool {
+        let spare = self.spare_for(task, ctx);
+        let Some(held) = self
+            .held
+            .get_mut(&task)
+            .filter(|held| *held.stage() == Stage::Running)
+        else {
+            return false;
+        };
+        let (epoch, before) = (held.epoch, held.demand().resources);
+        let mut size = smaller(&wanted, &before.plus(&spare));
+        if size.memory < wanted.memory && size.memory - before.memory < before.memory / 20 {
+            // Available memory fluctuates, and each change is saved.
+            size.memory = before.memory;
+        }
+        match wanted.fits(&size) || is_sized_by_owner(&spec.sizing) {
+            true => self.sizer.starved.remove(&task),
+            false => self.sizer.starved.insert(task),
+        };
+        let applied = &mut held.usage.get_or_insert_default().applied;
+        // No limit is the highest limit.
+        let memory_limit = applied.map_or(spec.memory_limit, |(.., limit)| {
+            Some(limit?.max(spec.memory_limit?))
+        });
+        let next = (size, spec.cpu_limit, memory_limit);
+        if applied.replace(next) != Some(next) {
+            ctx.fx.now.push(Effect::Resize(Resize {
+                task,
+                epoch,
+                size,
+                cpu_limit: spec.cpu_limit,
+                memory_limit,
+            }));
+        }
+        if size == before {
+            return false;
+        }
+        self.held.resize(task, size);
+        self.save_start(task, ctx);
+        if !before.fits(&size) {
+            self.scheduler.capacity_freed();
+        }
+        self.reclaim(ctx);
+        true
+    }
+
+    /// Lets tasks that lack capacity grow into some that was freed.
+    pub(super) fn feed_starved(&mut self, ctx: &mut Ctx<'_>) {
+        for task in std::mem::take(&mut self.sizer.starved) {
+            if self
+                .sized_spec(task)
+                .is_some_and(|spec| self.size_task(task, &spec, ctx))
+            {
+                self.report_usage([task], ctx);
+            }
+        }
+    }
+
+    /// The owner sets the CPU of a replica, or grants growth within its project's quota.
+    pub(crate) fn on_resize(
+        &mut self,
+        from: NodeId,
+        (task, epoch): (TaskId, Epoch),
+        (seq, granted): (u64, Resources),
+        ctx: &mut Ctx<'_>,
+    ) {
+        let spec = self.sized_spec(task);
+        let held = self
+            .current(task, epoch)
+            .filter(|held| held.owner() == from);
+        let (Some(spec), Some(held)) = (spec, held) else {
+            return;
+        };
+        let (size, meter) = (held.demand().resources, held.usage.get_or_insert_default());
+        if seq > meter.seq {
+            meter.seq = seq;
+            let mut next = smaller(
+                &meter.wanted.unwrap_or(size),
+                &size.plus(&granted.minus(&size)),
+            );
+            if let Some(range) = spec.sizing.cpu.filter(|_| is_sized_by_owner(&spec.sizing)) {
+                next.cpu = range.limit(granted.cpu);
+                meter.wanted = None;
+            }
+            self.resize(task, next, &spec, ctx);
+        }
+        self.report_usage([task], ctx);
+    }
+
+    /// Adopts a job's changed target and ranges.
+    pub(crate) fn on_settings(&mut self, job: JobId, sizing: &Sizing, ctx: &mut Ctx<'_>) {
+        let Some(spec) = self
+            .jobs
+            .spec(&job)
+            .filter(|spec| sizing.changed > spec.sizing.changed)
+        else {
+            return;
+        };
+        let mut spec = JobSpec::clone(spec);
+        spec.set_sizing(sizing.clone());
+        ctx.fx.saves.push(saved::save_spec(job, &spec).lazy());
+        self.jobs.set_spec(job, Arc::new(spec));
+    }
+
+    /// Reports the sized ones of these tasks to their owners.
+    pub(super) fn report_usage(
+        &mut self,
+        tasks: impl IntoIterator<Item = TaskId>,
+        ctx: &mut Ctx<'_>,
+    ) {
+        let mut batches: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for task in tasks {
+            let Some(spec) = self.sized_spec(task) else {
+                continue;
+            };
+            let spare = self.spare_for(task, ctx).cpu;
+            let held = self.held.get_mut(&task).filter(|held| !held.is_finished());
+            let Some(held) = held.filter(|held| ctx.is_alive(&held.owner())) else {
+                continue;
+            };
+            let size = held.demand().resources;
+            let mut report = held.usage.get_or_insert_default().report(size, ctx.now);
+            (report.index, report.epoch, report.spare) = (task.index, held.epoch, spare);
+            batches
+                .entry((held.owner(), task.job, spec.sizing.changed))
+                .or_default()
+                .push(report);
+        }
+        for ((owner, job, changed), reports) in batches {
+            for items in reports.chunks(MAX_REPORTS) {
+                ctx.send(
+                    owner,
+                    SizingMessage::Usage {
+                        job,
+                        changed,
+                        items: items.to_vec(),
+                    }
+                    .into(),
+                );
+            }
+        }
+    }
+}
+
+/// The smaller amount of each resource.
+const fn smaller(one: &Resources, other: &Resources) -> Resources {
+    one.minus(&one.minus(other))
+}

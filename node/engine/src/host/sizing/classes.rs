@@ -1,0 +1,109 @@
+//! The measurements of sized tasks from which later jobs of their class get their first size.
+
+use std::time::Duration;
+
+use starling_placement::sizing::{ScaleUp, cores};
+use starling_wire::{JobSpec, PerformanceTarget, TaskId};
+
+use super::meter::UsageMeter;
+use crate::context::Ctx;
+use crate::host::Host;
+use crate::host::placements::Stage;
+use crate::sizing::estimate::{SizeColumn, SizeMeasurement, speed_on};
+
+/// A running task is learned from after the first of these times, and then at intervals that double up to the second.
+const MIN_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_INTERVAL: Duration = Duration::from_secs(1_800);
+/// Fewer requests say too little about their cost.
+const MIN_REQUESTS: u64 = 50;
+
+/// The sizes that right-sizing suggests, as far as the job lets it choose them.
+#[allow(clippy::cast_precision_loss)]
+fn right_sizes(meter: &UsageMeter, spec: &JobSpec) -> Vec<(SizeColumn, f64)> {
+    let (sizing, Some(size)) = (&spec.sizing, meter.sizer.suggestion()) else {
+        return Vec::new();
+    };
+    let cpu = (sizing.cpu.is_some() && sizing.target.is_none())
+        .then(|| (SizeColumn::Cpu, libm::log(cores(size.cpu))));
+    let memory = sizing
+        .memory
+        .map(|_| (SizeColumn::Memory, libm::log((size.memory >> 20) as f64)));
+    cpu.into_iter().chain(memory).collect()
+}
+
+impl Host {
+    /// Learns from a running task, if that is due.
+    #[allow(clippy::cast_precision_loss)]
+    pub(super) fn learn_from_running(&mut self, task: TaskId, spec: &JobSpec) {
+        let Some(held) = self.held.get_mut(&task) else {
+            return;
+        };
+        let (since, meter) = (held.since, held.usage.get_or_insert_default());
+        let Some(last) = meter.last else {
+            return;
+        };
+        let before = *meter.learned.get_or_insert(last);
+        if last.at.since(before.at) < before.at.since(since).clamp(MIN_INTERVAL, MAX_INTERVAL) {
+            return;
+        }
+        meter.learned = Some(last);
+        let mut values = right_sizes(meter, spec);
+        let requests = last.counts.since(before.counts).done;
+        // A task that reports progress is timed by its own units.
+        if requests >= MIN_REQUESTS && last.progress == 0 {
+            values.push((
+                SizeColumn::RequestCost,
+                libm::log(last.since(&before).1 / requests as f64),
+            ));
+        }
+        self.note_sizes(spec, values);
+    }
+
+    /// Learns from a task that has succeeded.
+    pub(in crate::host) fn learn_from_finished(&mut self, task: TaskId, ctx: &Ctx<'_>) {
+        let held = self
+            .held
+            .get(&task)
+            .filter(|held| *held.stage() == Stage::Running);
+        let (Some(spec), Some(held)) = (self.sized_spec(task), held) else {
+            return;
+        };
+        let Some((meter, last)) = held
+            .usage
+            .as_deref()
+            .and_then(|meter| Some((meter, meter.last?)))
+        else {
+            return;
+        };
+        let mut values = right_sizes(meter, &spec);
+        let (measured, cpu) = (
+            last.at.since(held.since).as_secs_f64(),
+            last.usage.cpu.as_secs_f64(),
+        );
+        if matches!(spec.sizing.target, Some(PerformanceTarget::Finish(_))) {
+            let speed = speed_on(
+                held.demand().class,
+                &ctx.gossip.my_fixed().platform,
+                ctx.knowledge,
+            );
+            // The last reading precedes the exit.
+            let work = cpu * ctx.now.since(held.since).as_secs_f64() / measured;
+            values.push((SizeColumn::Work, libm::log(work * speed)));
+            let serial = ScaleUp::serial_part(cpu, measured, last.had / measured)
+                .filter(|_| held.start.is_some());
+            values.extend(serial.map(|serial| (SizeColumn::Serial, serial)));
+        }
+        self.note_sizes(&spec, values);
+    }
+
+    fn note_sizes(&mut self, spec: &JobSpec, values: Vec<(SizeColumn, f64)>) {
+        let values = values
+            .into_iter()
+            .map(|(column, value)| (spec.class_name(), column, value));
+        self.sizer.measured.extend(values);
+    }
+
+    pub(crate) fn take_size_measurements(&mut self) -> Vec<SizeMeasurement> {
+        std::mem::take(&mut self.sizer.measured)
+    }
+}

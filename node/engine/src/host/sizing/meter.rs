@@ -1,0 +1,272 @@
+//! The usage of one placement: its CPU time, its memory, its progress and the traffic that it receives.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use starling_placement::Resources;
+use starling_placement::sizing::{
+    DeadlineController, Latencies, RequestCounts, RightSizer, cores, millis,
+};
+use starling_wire::sizing::{Forecast, Traffic, UsageReport};
+use starling_wire::{NodeId, Time};
+
+use crate::sizing::{MEASUREMENT_INTERVAL, TaskSize, TaskUsage};
+
+/// Maximum number of nodes whose traffic to one task is counted.
+const MAX_SOURCES: usize = 256;
+/// A node that has not reported its traffic for this time counts as silent.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(12);
+/// A task with a deadline is sized ten times in the time that it has, and at least this often.
+const MAX_PACING_PERIOD: Duration = Duration::from_secs(10);
+
+/// The counters of a task at one time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Reading {
+    pub(super) at: Time,
+    pub(super) usage: TaskUsage,
+    /// Progress in thousandths of a unit.
+    pub(super) progress: u64,
+    pub(super) counts: RequestCounts,
+    /// The core-seconds that it had: its reservation, or its use if that was higher.
+    pub(super) had: f64,
+}
+
+impl Reading {
+    /// The seconds and the CPU seconds since an earlier reading.
+    pub(super) fn since(&self, before: &Self) -> (f64, f64) {
+        (
+            self.at.since(before.at).as_secs_f64(),
+            self.usage
+                .cpu
+                .saturating_sub(before.usage.cpu)
+                .as_secs_f64(),
+        )
+    }
+
+    /// The part of the work that is done, if the total is known.
+    #[allow(clippy::cast_precision_loss)]
+    fn done(&self, total: Option<u64>) -> Option<f64> {
+        let (done, total) = total
+            .map(|total| (self.progress, total))
+            .or(self.usage.position)?;
+        (total > 0).then(|| done as f64 / total as f64)
+    }
+}
+
+/// The traffic from all nodes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Inflow {
+    /// The last report of each node, and its time.
+    sources: BTreeMap<NodeId, (RequestCounts, Time)>,
+    total: RequestCounts,
+    latencies: Latencies,
+}
+
+impl Inflow {
+    /// Adds a node's report. Unless the start of the task was seen, a node's first report is only a baseline.
+    pub(super) fn add(&mut self, from: NodeId, traffic: &Traffic, has_seen_start: bool, now: Time) {
+        if self.sources.len() == MAX_SOURCES && !self.sources.contains_key(&from) {
+            return;
+        }
+        let first = if has_seen_start {
+            RequestCounts::default()
+        } else {
+            traffic.counts
+        };
+        let before = self
+            .sources
+            .insert(from, (traffic.counts, now))
+            .map_or(first, |(counts, _)| counts);
+        self.total = self.total.plus(traffic.counts.since(before));
+        self.latencies.add(&traffic.latencies);
+    }
+
+    fn fresh(&self, now: Time) -> impl Iterator<Item = (&NodeId, &RequestCounts)> {
+        let fresh = self
+            .sources
+            .iter()
+            .filter(move |(_, (_, at))| now < *at + SOURCE_TIMEOUT);
+        fresh.map(|(node, (counts, _))| (node, counts))
+    }
+
+    fn counts(&self, now: Time) -> RequestCounts {
+        let current = self
+            .fresh(now)
+            .fold(RequestCounts::default(), |sum, (_, counts)| {
+                sum.plus(*counts)
+            });
+        let mut counts = self.total;
+        (counts.open, counts.overdue) = (current.open, current.overdue);
+        counts
+    }
+}
+
+/// Sizes a task with a deadline.
+#[derive(Clone, Copy, Debug, Default)]
+struct Pacer {
+    controller: DeadlineController,
+    /// The reading at the start of the current period, and the part of the work that was done then.
+    start: Option<(Reading, f64)>,
+    /// The size that the last period asked for, in millicores.
+    wanted: Option<u32>,
+}
+
+/// The measurements and the sizing state of a placement.
+#[derive(Clone, Debug, Default)]
+pub(in crate::host) struct UsageMeter {
+    pub(super) last: Option<Reading>,
+    /// Recent CPU use in cores.
+    used: f64,
+    pub(super) sizer: RightSizer,
+    pub(super) inflow: Inflow,
+    pacer: Pacer,
+    /// The size that it should have, as far as its host chooses that.
+    pub(super) wanted: Option<Resources>,
+    /// The sequence number of the owner's last request.
+    pub(super) seq: u64,
+    /// The size and the limits that the executor has. `None` after a restart of the daemon.
+    pub(super) applied: Option<(Resources, Option<u32>, Option<u64>)>,
+    /// The reading that was last reported to the owner.
+    reported: Option<Reading>,
+    /// The reading at which its class last learned from it.
+    pub(super) learned: Option<Reading>,
+}
+
+impl UsageMeter {
+    /// Adds a reading. `slowdown` is the factor by which the task has recently waited for a CPU.
+    pub(super) fn read(
+        &mut self,
+        now: Time,
+        (usage, progress): (TaskUsage, u64),
+        size: u32,
+        slowdown: f64,
+    ) {
+        let mut reading = Reading {
+            at: now,
+            usage,
+            progress,
+            counts: self.inflow.counts(now),
+            had: 0.0,
+        };
+        if let Some(last) = &self.last {
+            let (seconds, cpu) = reading.since(last);
+            if seconds < 0.1 {
+                return;
+            }
+            reading.had = last.had + cpu.max(seconds * cores(size));
+            self.used += (cpu / seconds - self.used) * (seconds / 2.0).min(1.0);
+            self.sizer
+                .observe(now.since(last.at), slowdown * cpu / seconds, usage.memory);
+        }
+        self.last = Some(reading);
+    }
+
+    /// The size with which the task meets its deadline, after `elapsed` of the `allowed` time. `most` is the greatest size
+    /// that it can get here.
+    pub(super) fn pace(
+        &mut self,
+        (size, most): (u32, u32),
+        total: Option<u64>,
+        (elapsed, allowed): (Duration, Duration),
+    ) -> Option<u32> {
+        let pacer = &mut self.pacer;
+        let Some((last, done)) = self.last.and_then(|last| Some((last, last.done(total)?))) else {
+            return pacer.wanted;
+        };
+        let (start, from) = *pacer.start.get_or_insert((last, done));
+        let period = (allowed / 10).clamp(MEASUREMENT_INTERVAL, MAX_PACING_PERIOD);
+        if last.at.since(start.at) + MEASUREMENT_INTERVAL / 2 < period {
+            return pacer.wanted;
+        }
+        pacer.start = Some((last, done));
+        let ((seconds, cpu), controller) = (last.since(&start), &mut pacer.controller);
+        let (elapsed, allowed) = (elapsed.as_secs_f64(), allowed.as_secs_f64());
+        controller.observe(
+            seconds,
+            (from, done),
+            (last.had - start.had) / seconds,
+            cpu / seconds,
+        );
+        let wanted = millis(controller.size(cores(size), elapsed, allowed)?);
+        let left = controller.seconds_left(cores(wanted.min(most)));
+        controller.note_forecast(left.is_some_and(|left| elapsed + left > allowed));
+        pacer.wanted = Some(if wanted.abs_diff(size) > size / 20 {
+            wanted
+        } else {
+            size
+        });
+        pacer.wanted
+    }
+
+    /// Whether the owner should get a report: after `interval`, or sooner if there was traffic.
+    pub(super) fn is_due(&self, interval: Duration) -> bool {
+        self.last.zip(self.reported).is_none_or(|(last, reported)| {
+            last.counts != reported.counts
+                || last.at.since(reported.at) + MEASUREMENT_INTERVAL / 2 >= interval
+        })
+    }
+
+    /// The measured part of a report.
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // Casts from floats saturate.
+    pub(super) fn report(&mut self, size: Resources, now: Time) -> UsageReport {
+        self.reported = self.last;
+        let (last, controller) = (self.last.unwrap_or_default(), &self.pacer.controller);
+        UsageReport {
+            size,
+            seq: self.seq,
+            wanted: self.wanted.filter(|wanted| *wanted != size),
+            at: last.at,
+            cpu_ms: u64::try_from(last.usage.cpu.as_millis()).unwrap_or(u64::MAX),
+            memory: last.usage.memory,
+            progress: last.progress,
+            counts: last.counts,
+            latencies: std::mem::take(&mut self.inflow.latencies),
+            sources: self.inflow.fresh(now).map(|(node, _)| *node).collect(),
+            forecast: controller
+                .seconds_left(cores(size.cpu))
+                .map(|left| Forecast {
+                    left_ms: (1e3 * left) as u64,
+                    work_ms: (1e3 * controller.work()) as u64,
+                    is_missed: controller.is_missed(),
+                }),
+            ..UsageReport::default()
+        }
+    }
+
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // Casts from floats saturate.
+    pub(super) fn view(&self, reserved: Resources) -> TaskSize {
+        TaskSize {
+            reserved,
+            cpu: (1e3 * self.used) as u32,
+            memory: self.last.map_or(0, |last| last.usage.memory),
+            suggested: self.sizer.suggestion().map(|size| Resources {
+                disk: reserved.disk,
+                ..size
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{A, ME, at, task};
+
+    #[test]
+    fn traffic_is_summed_over_nodes_and_a_silent_node_has_nothing_open() {
+        let traffic = |arrived, open| {
+            let mut counts = RequestCounts::default();
+            (counts.arrived, counts.open) = (arrived, open);
+            Traffic::new(task(1, 0), 1, counts, Latencies::default())
+        };
+        let mut inflow = Inflow::default();
+        inflow.add(A, &traffic(5, 1), true, at(0));
+        inflow.add(A, &traffic(5, 1), true, at(0));
+        inflow.add(ME, &traffic(900, 0), false, at(5));
+        inflow.add(ME, &traffic(902, 2), false, at(6));
+        let sums = [7, 13]
+            .map(|second| inflow.counts(at(second)))
+            .map(|it| (it.arrived, it.open));
+        assert_eq!(sums, [(7, 3), (7, 2)]);
+    }
+}

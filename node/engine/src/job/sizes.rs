@@ -1,0 +1,105 @@
+//! The sizes of a job's tasks, where they can differ from its request.
+
+use std::collections::BTreeMap;
+
+use starling_placement::{Amounts, Resources};
+use starling_wire::Epoch;
+use starling_wire::sizing::{Calibration, SizingReplica};
+
+use super::{Job, Task};
+
+/// A job's sizing state, apart from its settings and the state of its controller.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sizes {
+    /// The only part that is stored and replicated.
+    pub(crate) calibration: Calibration,
+    /// The reservation of each placement by index and epoch, including growth that was requested. Others have the size
+    /// with which tasks are placed.
+    pub(crate) placements: BTreeMap<(u32, Epoch), Resources>,
+    /// The growth that waits for the project's quota.
+    pub(crate) unfunded: Resources,
+}
+
+impl Job {
+    /// Whether the reservations of its tasks can change.
+    pub(crate) fn is_resizable(&self) -> bool {
+        self.spec.sizing.cpu.is_some() || self.spec.sizing.memory.is_some()
+    }
+
+    /// The tasks that are placed, with their indices.
+    pub(crate) fn placed(&self) -> impl Iterator<Item = (u32, &Task)> {
+        (0..)
+            .zip(&self.tasks)
+            .filter(|(_, task)| task.state.is_placed())
+    }
+
+    /// The reservation of a task.
+    pub(crate) fn size_of(&self, index: u32) -> Resources {
+        let known = self
+            .task(index)
+            .and_then(|task| self.sizes.placements.get(&(index, task.epoch)));
+        known.copied().unwrap_or(self.spec.need)
+    }
+
+    /// The amounts that one task reserves.
+    pub(crate) fn amounts_of(&self, index: u32) -> Amounts {
+        Amounts::of_tasks(&self.size_of(index), &self.spec.sharing.resources, 1)
+    }
+
+    /// Adds the amounts that its `placed` tasks reserve.
+    pub(crate) fn add_reserved(&self, placed: u32, sum: &mut Amounts) {
+        let items = &self.spec.sharing.resources;
+        let mut others = placed;
+        for ((index, epoch), size) in &self.sizes.placements {
+            if self
+                .task(*index)
+                .is_some_and(|task| task.state.is_placed() && task.epoch == *epoch)
+            {
+                sum.add_tasks(size, items, 1);
+                others = others.saturating_sub(1);
+            }
+        }
+        sum.add_tasks(&self.spec.need, items, others.into());
+    }
+
+    /// Whether an earlier acting owner placed a task whose host has not reported its size yet.
+    pub(crate) fn lacks_sizes(&self) -> bool {
+        let is_unknown = |(index, task): (u32, &Task)| {
+            self.is_earlier(task.epoch) && !self.sizes.placements.contains_key(&(index, task.epoch))
+        };
+        self.is_resizable() && self.placed().any(is_unknown)
+    }
+
+    /// Records the size of the tasks that this owner has placed, before the size for further ones changes.
+    pub(crate) fn freeze_sizes(&mut self) {
+        let own = self
+            .placed()
+            .filter(|(_, task)| self.is_resizable() && !self.is_earlier(task.epoch));
+        for key in own
+            .map(|(index, task)| (index, task.epoch))
+            .collect::<Vec<_>>()
+        {
+            self.sizes.placements.entry(key).or_insert(self.spec.need);
+        }
+    }
+
+    /// The sizing state for its other owners.
+    pub(crate) fn sizing_replica(&self) -> Option<Box<SizingReplica>> {
+        let sizing = &self.spec.sizing;
+        (!sizing.is_default()).then(|| {
+            Box::new(SizingReplica {
+                settings: sizing.changed.map(|_| sizing.clone()),
+                slots: self.len(),
+                calibration: self.sizes.calibration,
+            })
+        })
+    }
+
+    /// Restores the state of [`Job::sizing_replica`] in a new record, after its scale.
+    pub(crate) fn restore_sizing(&mut self, replica: Option<&SizingReplica>) {
+        if let Some(replica) = replica {
+            self.sizes.calibration = replica.calibration;
+            self.add_slots(replica.slots);
+        }
+    }
+}

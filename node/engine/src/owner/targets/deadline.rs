@@ -1,0 +1,248 @@
+//! The state of a deadline, and the move of stragglers. Hosts size the tasks.
+
+use std::time::Duration;
+
+use starling_placement::ClassId;
+use starling_placement::sizing::{cores, is_worth_moving};
+use starling_wire::{JobId, PerformanceTarget};
+
+use super::Supervision;
+use super::meters::Meter;
+use crate::context::Ctx;
+use crate::job::Job;
+use crate::owner::Owner;
+use crate::owner::workloads::moves::MoveReason;
+use crate::sizing::estimate::{possible_hosts, speed_on};
+use crate::sizing::{Shortfall, TargetSample, TargetState};
+use crate::text;
+
+/// The assumed time to stop a task and to start it elsewhere, in seconds.
+const RESTART_TIME: f64 = 10.0;
+/// A task that has shown no progress after this time counts as unmeasured.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of stragglers that are considered in one period.
+const MAX_STRAGGLERS: usize = 16;
+
+/// The seconds that have passed since the start of a job's deadline, and those that it allows.
+#[allow(clippy::cast_precision_loss)]
+fn times(job: &Job, ctx: &Ctx<'_>) -> Option<(f64, f64)> {
+    let Some(PerformanceTarget::Finish(ms)) = job.spec.sizing.target else {
+        return None;
+    };
+    let end = ctx.gossip.date_at(job.finished.unwrap_or(ctx.now));
+    Some((
+        end.since(job.spec.sizing.since?).as_secs_f64(),
+        ms as f64 / 1e3,
+    ))
+}
+
+fn seconds_left(meter: &Meter) -> Option<f64> {
+    Some(Duration::from_millis(meter.report.forecast?.left_ms).as_secs_f64())
+}
+
+/// The reason why a late task is not faster.
+fn obstacle(job: &Job, meter: &Meter) -> Shortfall {
+    let size = meter.report.size.cpu;
+    let missing = meter
+        .report
+        .wanted
+        .map_or(0, |wanted| wanted.cpu.saturating_sub(size));
+    match meter.report.forecast {
+        None => Shortfall::NoProgress,
+        _ if missing > 0 && meter.report.spare > 0 => Shortfall::Quota,
+        _ if meter
+            .rates
+            .is_some_and(|rates| rates.used < 0.8 * cores(size)) =>
+        {
+            Shortfall::NotCpuBound
+        }
+        _ if job.spec.cpu_limit.is_some_and(|limit| size >= limit) => Shortfall::CpuLimit,
+        _ => Shortfall::NoCapacity(missing.max(size / 5)),
+    }
+}
+
+impl Owner {
+    pub(super) fn check_deadline(
+        &mut self,
+        id: JobId,
+        supervision: &mut Supervision,
+        sample: &mut TargetSample,
+        ctx: &mut Ctx<'_>,
+    ) {
+        let is_within_quota = self.placer().is_within_quota(id, ctx);
+        let Some((job, (elapsed, allowed))) = self
+            .jobs
+            .get(&id)
+            .and_then(|job| Some((job, times(job, ctx)?)))
+        else {
+            return;
+        };
+        supervision.scaler = None;
+        let meters = || {
+            job.placed()
+                .filter_map(|(index, task)| supervision.meters.current(index, task))
+        };
+        let last = meters().max_by(|a, b| {
+            seconds_left(a)
+                .unwrap_or(-1.0)
+                .total_cmp(&seconds_left(b).unwrap_or(-1.0))
+        });
+        sample.measured = last.and_then(seconds_left).map(|left| elapsed + left);
+        let missed = meters().find(|meter| meter.report.forecast.is_some_and(|it| it.is_missed));
+        let waiting = if is_within_quota {
+            Shortfall::NoCapacity(job.spec.need.cpu)
+        } else {
+            Shortfall::Quota
+        };
+        let is_blind = job.spec.sizing.total.is_none() && job.spec.sizing.file.is_none();
+        let is_silent = job.placed().any(|(_, task)| {
+            task.started
+                .is_some_and(|at| at + PROGRESS_TIMEOUT <= ctx.now)
+        });
+        let state = match (missed, sample.measured) {
+            (Some(meter), _) => (TargetState::NotMet, Some(obstacle(job, meter))),
+            _ if elapsed > allowed => (
+                TargetState::NotMet,
+                Some(last.map_or(waiting, |meter| obstacle(job, meter))),
+            ),
+            (_, Some(end)) if end > allowed || job.counts.pending > 0 => {
+                (TargetState::Adjusting, None)
+            }
+            (_, Some(_)) => (TargetState::Met, None),
+            _ if is_blind || is_silent => (TargetState::Unmeasured, Some(Shortfall::NoProgress)),
+            _ => (TargetState::Learning, None),
+        };
+        if let Some(end) = sample.measured {
+            supervision.record.judge(ctx.now, 1.0, end - allowed);
+        }
+        supervision.record.set_state(id, state, ctx);
+        self.move_stragglers(id, supervision, (elapsed, allowed), ctx);
+    }
+
+    /// Sets the final state of a deadline.
+    pub(super) fn judge_finish(&self, id: JobId, supervision: &mut Supervision, ctx: &mut Ctx<'_>) {
+        let Some((job, (elapsed, allowed))) = self
+            .jobs
+            .get(&id)
+            .and_then(|job| Some((job, times(job, ctx)?)))
+        else {
+            return;
+        };
+        let record = &mut supervision.record;
+        if job.counts.succeeded == job.len() {
+            let late = (
+                TargetState::NotMet,
+                record.state().1.or(Some(Shortfall::NotCpuBound)),
+            );
+            record.set_state(
+                id,
+                if elapsed <= allowed {
+                    (TargetState::Met, None)
+                } else {
+                    late
+                },
+                ctx,
+            );
+        }
+        record.add_sample(TargetSample {
+            at: ctx.now,
+            measured: Some(elapsed),
+            ..TargetSample::default()
+        });
+    }
+
+    /// Restarts late tasks on other nodes if they finish sooner there. Each task moves at most once.
+    fn move_stragglers(
+        &mut self,
+        id: JobId,
+        supervision: &mut Supervision,
+        (elapsed, allowed): (f64, f64),
+        ctx: &mut Ctx<'_>,
+    ) {
+        let budget = self.placer().growth_budget(id, ctx).cpu;
+        let Some(job) = self.jobs.get(&id).filter(|job| {
+            job.spec.named_volumes().next().is_none()
+                && !self.scheduler.lacks_capacity(&job.queue_key())
+        }) else {
+            return;
+        };
+        let late = job
+            .placed()
+            .filter(|(index, task)| !supervision.moved.contains(index) && task.leaves_at.is_none());
+        let late = late
+            .filter_map(|(index, task)| Some((index, supervision.meters.current(index, task)?)));
+        let late = late.filter(|(_, meter)| {
+            seconds_left(meter).is_some_and(|left| elapsed + left > 0.9 * allowed)
+        });
+        // A task that can still grow on its host is sized to finish just in time.
+        let late = late.filter(|(_, meter)| {
+            meter.report.wanted.is_some()
+                || meter.report.spare == 0
+                || job.spec.cpu_limit == Some(meter.size().cpu)
+                || obstacle(job, meter) == Shortfall::NotCpuBound
+        });
+        let class = ClassId::of(&job.spec.class_name());
+        let mut hosts: Vec<_> = Vec::new();
+        let mut moves = Vec::new();
+        for (index, meter) in late.take(MAX_STRAGGLERS) {
+            if hosts.is_empty() {
+                hosts.extend(possible_hosts(&job.spec, ctx.gossip).map(|it| {
+                    (
+                        it.node,
+                        it.load.free.cpu,
+                        speed_on(class, it.facts.platform, ctx.knowledge),
+                    )
+                }));
+            }
+            let (Some(forecast), Some(left)) = (meter.report.forecast, seconds_left(meter)) else {
+                continue;
+            };
+            let speed = hosts
+                .iter()
+                .find(|(node, ..)| *node == meter.node)
+                .map_or(1.0, |(.., speed)| *speed);
+            let (size, work) = (
+                meter.size().cpu,
+                Duration::from_millis(forecast.work_ms).as_secs_f64() * speed,
+            );
+            // Speed is assumed to follow size only up to twice the size that was measured.
+            let most = meter
+                .report
+                .wanted
+                .map_or(size, |it| it.cpu)
+                .clamp(size, size.saturating_add(size.min(budget)));
+            let others = hosts.iter_mut().filter(|(node, ..)| *node != meter.node);
+            let best = others
+                .map(|(_, free, speed)| {
+                    (
+                        RESTART_TIME + work / (*speed * cores(most.min(*free))),
+                        free,
+                    )
+                })
+                .min_by(|a, b| a.0.total_cmp(&b.0));
+            if let Some((_, free)) =
+                best.filter(|(again, _)| is_worth_moving(elapsed, left, *again, allowed))
+            {
+                moves.push((job.task_id(index), most.min(*free), left));
+                *free -= most.min(*free);
+            }
+        }
+        let (spec, mut size) = (std::sync::Arc::clone(&job.spec), job.spec.need);
+        size.cpu = moves
+            .iter()
+            .map(|(_, cpu, _)| *cpu)
+            .min()
+            .unwrap_or(size.cpu);
+        self.set_placement_size(id, size, ctx);
+        for (task, _, left) in moves {
+            supervision.moved.insert(task.index);
+            let left = text::duration(Duration::try_from_secs_f64(left).unwrap_or(Duration::MAX));
+            let text = format!(
+                "{} starts again on another node: it would need {left} more",
+                text::task_name(task, Some(&spec))
+            );
+            supervision.record.add_decision(ctx.now, text);
+            self.begin_voluntary_move(task, MoveReason::Straggling, ctx);
+        }
+    }
+}

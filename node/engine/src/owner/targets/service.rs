@@ -1,0 +1,646 @@
+//! `p95` and `rate` targets: grow in place, then add tasks, then move; and give capacity back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_placement::ClassId;
+use starling_placement::sizing::{
+    Activity, Adjustment, Bounds, Goal, Limits, Replica, Requirement, ServiceController, Tuning,
+    adjust, cores, millis,
+};
+use starling_wire::sizing::Calibration;
+use starling_wire::{JobId, NodeId, PerformanceTarget, Time};
+
+use super::Supervision;
+use super::meters::Meters;
+use super::settings::count_range;
+use crate::context::Ctx;
+use crate::effect::EventKind;
+use crate::job::Job;
+use crate::owner::Owner;
+use crate::owner::workloads::moves::MoveReason;
+use crate::owner::workloads::rebalance::permanent_obstacle;
+use crate::sizing::estimate::{SizeColumn, possible_hosts, speed_on};
+use crate::sizing::{Shortfall, TargetNeed, TargetSample, TargetState};
+use crate::{saved, text};
+
+const MINUTE: Duration = Duration::from_secs(60);
+/// Minimum interval between two moves of a service. It doubles with each move for speed, up to 32 times.
+const MOVE_INTERVAL: Duration = Duration::from_secs(600);
+/// A replica moves to a node that offers this much more speed or size.
+const MOVE_GAIN: f64 = 1.25;
+/// A removal that had to be undone is not repeated for this time, unless the load falls below [`SIMILAR_LOAD`].
+const SETTLING_TIME: Duration = Duration::from_secs(3_600);
+const SIMILAR_LOAD: f64 = 0.75;
+/// Interval at which the class learns the service's need.
+const LEARNING_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The controller of a service, and the times that limit its actions.
+#[derive(Debug)]
+pub(super) struct Scaler {
+    controller: ServiceController,
+    need: Requirement,
+    /// When a task was last removed, and the peak load then.
+    removed: Option<(Time, f64)>,
+    /// The count below which a removal had to be undone, the load at that removal, and until when it is kept.
+    settled: Option<(u32, f64, Time)>,
+    /// Since when hosts have refused growth, and since when no task has been measured.
+    refused_since: Option<Time>,
+    silent_since: Option<Time>,
+    next_move: Time,
+    moves: u32,
+    next_replication: Time,
+    next_learning: Time,
+    /// The request rate and the total size at the last recorded decision.
+    logged: (f64, u32),
+}
+
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // Casts from floats saturate.
+pub(super) fn calibration_with_knee(knee: Option<f64>) -> Calibration {
+    Calibration {
+        knee: (1e6 * knee.unwrap_or(0.0)) as u32,
+        ..Calibration::default()
+    }
+}
+
+#[allow(clippy::cast_precision_loss)]
+fn goal_of(job: &Job) -> Option<Goal> {
+    match job.spec.sizing.target? {
+        PerformanceTarget::P95(micros) => Some(Goal::Latency(micros as f64 / 1e6)),
+        PerformanceTarget::Rate(milli) => Some(Goal::Rate(milli as f64 / 1e3)),
+        _ => None,
+    }
+}
+
+/// The speed of a job's class on a node.
+fn speed_at(class: ClassId, node: Option<NodeId>, ctx: &Ctx<'_>) -> f64 {
+    let fixed = node.and_then(|node| ctx.gossip.member(&node)?.fixed);
+    fixed.map_or(1.0, |fixed| speed_on(class, &fixed.platform, ctx.knowledge))
+}
+
+impl Scaler {
+    #[allow(clippy::cast_precision_loss)]
+    fn new(goal: Goal, known: Calibration, now: Time) -> Self {
+        let mut tuning = Tuning::default();
+        tuning.margin = f64::from(known.margin) / 1e3;
+        tuning.knee = (known.knee > 0).then(|| f64::from(known.knee) / 1e6);
+        tuning.cost = (known.cost_us > 0).then_some(known.cost_us as f64 / 1e6);
+        Self {
+            controller: ServiceController::new(goal, tuning),
+            need: Requirement::default(),
+            removed: None,
+            settled: None,
+            refused_since: None,
+            silent_since: None,
+            next_move: now + MINUTE,
+            moves: 0,
+            next_replication: now,
+            next_learning: now + MINUTE,
+            logged: (0.0, 0),
+        }
+    }
+
+    pub(super) fn interrupt(&mut self) {
+        self.controller.interrupt();
+    }
+
+    /// The size below which a task is of no use, in millicores.
+    pub(super) fn least_size(&self) -> u32 {
+        millis(self.need.least.min(self.need.knee.unwrap_or(1.0)).min(1.0))
+    }
+
+    /// The least count at the present load.
+    fn least_count(&self, now: Time) -> u32 {
+        let peak = self.need.peak.map_or(self.need.load, |(_, load)| load);
+        let settled = self.settled.filter(|(_, load, until)| {
+            now < *until && peak >= SIMILAR_LOAD * load && !self.controller.is_futile()
+        });
+        settled.map_or(0, |(count, ..)| count)
+    }
+
+    /// The state of the target. `obstacle` is the reason why capacity is missing, if any is.
+    fn state(&self, obstacle: Option<Shortfall>, now: Time) -> (TargetState, Option<Shortfall>) {
+        let obstacle = if self.controller.is_futile() {
+            Some(Shortfall::NotCpuBound)
+        } else {
+            obstacle
+        };
+        match self.controller.missed_for() {
+            _ if self.silent_since.is_some_and(|since| since + MINUTE <= now) => {
+                (TargetState::Unmeasured, Some(Shortfall::NoReports))
+            }
+            None => (TargetState::Learning, None),
+            Some(0.0) => (TargetState::Met, None),
+            Some(seconds) if seconds >= MINUTE.as_secs_f64() && obstacle.is_some() => {
+                (TargetState::NotMet, obstacle)
+            }
+            Some(_) => (TargetState::Adjusting, None),
+        }
+    }
+}
+
+/// The activity of the placements that serve requests. A replica that is being replaced has its own key.
+fn activity(job: &Job, meters: &Meters, goal: Goal, ctx: &Ctx<'_>) -> Vec<(u32, Activity)> {
+    let (class, seconds) = (
+        ClassId::of(&job.spec.class_name()),
+        ServiceController::PERIOD.as_secs_f64(),
+    );
+    let serving = meters
+        .active()
+        .filter_map(|((index, epoch), meter, rates)| {
+            let task = job.task(index).filter(|task| task.epoch == epoch);
+            let mut activity = Activity::default();
+            (activity.size, activity.speed, activity.used) = (
+                cores(meter.report.size.cpu),
+                speed_at(class, Some(meter.node), ctx),
+                rates.used,
+            );
+            (activity.arrived, activity.slow) = (rates.arrived * seconds, rates.slow * seconds);
+            activity.done = seconds
+                * if matches!(goal, Goal::Rate(_)) {
+                    rates.progress
+                } else {
+                    rates.done
+                };
+            activity.overdue = meter.report.counts.overdue.into();
+            let serves = task.is_some_and(|task| task.ready_since.is_some())
+                || activity.arrived + activity.done > 0.0;
+            serves.then(|| (task.map_or(!index, |_| index), activity))
+        });
+    serving.collect()
+}
+
+/// The tasks of a service that count towards its capacity, and the limits of a change.
+struct Fleet {
+    /// The indices of the placed replicas, which come first in `replicas`.
+    placed: Vec<u32>,
+    replicas: Vec<Replica>,
+    limits: Limits,
+    /// Whether a replica waits for capacity or quota.
+    is_blocked: bool,
+}
+
+impl Owner {
+    pub(super) fn control_service(
+        &mut self,
+        id: JobId,
+        supervision: &mut Supervision,
+        is_complete: bool,
+        sample: &mut TargetSample,
+        ctx: &mut Ctx<'_>,
+    ) {
+        let Some((job, goal)) = self
+            .jobs
+            .get(&id)
+            .filter(|job| !job.is_asleep())
+            .and_then(|job| Some((job, goal_of(job)?)))
+        else {
+            return;
+        };
+        let scaler = supervision
+            .scaler
+            .take()
+            .filter(|scaler| scaler.controller.goal() == goal);
+        let mut scaler =
+            scaler.unwrap_or_else(|| Scaler::new(goal, job.sizes.calibration, ctx.now));
+        let (tasks, record) = (
+            activity(job, &supervision.meters, goal, ctx),
+            &mut supervision.record,
+        );
+        let sum = |of: fn(&Activity) -> f64| tasks.iter().map(|(_, task)| of(task)).sum::<f64>();
+        let (is_measured, mut obstacle) = match goal {
+            Goal::Rate(rate) => {
+                let (done, wanted) = (
+                    sum(|it| it.done),
+                    rate * ServiceController::PERIOD.as_secs_f64(),
+                );
+                sample.measured = (!tasks.is_empty()).then_some(rate * done / wanted);
+                record.judge(ctx.now, wanted, 0.98 * wanted - done);
+                let has_progress = supervision
+                    .meters
+                    .active()
+                    .any(|(_, meter, _)| meter.report.progress > 0);
+                (has_progress, None)
+            }
+            _ => {
+                sample.measured = record.take_p95();
+                record.judge(
+                    ctx.now,
+                    sum(|it| it.arrived),
+                    sum(|it| it.slow) - 0.05 * sum(|it| it.arrived),
+                );
+                (
+                    !tasks.is_empty() && !supervision.meters.sources().is_empty(),
+                    None,
+                )
+            }
+        };
+        if !is_complete || !is_measured {
+            scaler.interrupt();
+        }
+        scaler.silent_since = (!is_measured).then(|| scaler.silent_since.unwrap_or(ctx.now));
+        if is_measured {
+            scaler.need = scaler.controller.step(&tasks);
+            let (need, cost) = (&scaler.need, scaler.controller.tuning().cost.unwrap_or(0.0));
+            record.need = Some(TargetNeed {
+                cores: need.cores,
+                rate: need.rate,
+                cost,
+                margin: need.cores - need.load,
+                knee: need.knee,
+            });
+            obstacle = self.adjust_service(id, supervision, &mut scaler, ctx);
+            self.share_calibration(id, &mut scaler, ctx);
+        }
+        let state = match (scaler.state(obstacle, ctx.now), supervision.record.state()) {
+            // A reason stands until the target is met, also while the capacity is adjusted.
+            ((TargetState::Adjusting, _), before @ (TargetState::NotMet, _))
+                if scaler.controller.missed_for() > Some(MINUTE.as_secs_f64()) =>
+            {
+                before
+            }
+            ((TargetState::Unmeasured, _), _)
+                if matches!(goal, Goal::Rate(_)) && !tasks.is_empty() =>
+            {
+                (TargetState::Unmeasured, Some(Shortfall::NoProgress))
+            }
+            (state, _) => state,
+        };
+        supervision.record.set_state(id, state, ctx);
+        supervision.scaler = Some(scaler);
+    }
+
+    fn fleet(
+        &mut self,
+        id: JobId,
+        meters: &Meters,
+        scaler: &Scaler,
+        ctx: &Ctx<'_>,
+    ) -> Option<Fleet> {
+        let budget = self.placer().growth_budget(id, ctx).cpu;
+        let job = self.jobs.get(&id)?;
+        let class = ClassId::of(&job.spec.class_name());
+        let (mut placed, mut replicas) = (Vec::new(), Vec::new());
+        for (index, task) in job.placed().filter(|(_, task)| task.leaves_at.is_none()) {
+            let meter = meters.current(index, task);
+            let mut replica = Replica::new(
+                meter.map_or_else(|| job.size_of(index), |it| it.size()).cpu,
+                speed_at(class, task.node, ctx),
+            );
+            replica.spare = meter
+                .filter(|meter| meter.is_fresh())
+                .map_or(0, |meter| meter.spare());
+            (replica.is_ready, replica.host) = (
+                task.ready_since.is_some(),
+                task.node.map_or(0, |node| node.head()),
+            );
+            placed.push(index);
+            replicas.push(replica);
+        }
+        let (wanted, limit) = (
+            job.wanted(),
+            self.replica_limit(job).unwrap_or_else(|| job.wanted()),
+        );
+        let is_blocked = self.scheduler.lacks_capacity(&job.queue_key());
+        let speed = if is_blocked {
+            0.0
+        } else {
+            replicas.iter().map(|it| it.speed).fold(1.0, f64::min)
+        };
+        let open = limit.saturating_sub(job.counts.ended()) as usize;
+        replicas.resize(
+            open.max(placed.len()),
+            Replica::new(job.spec.need.cpu, speed),
+        );
+        // The limits count the replicas in the list, which lacks those that an update holds back.
+        let absent = wanted.saturating_sub(u32::try_from(replicas.len()).ok()?);
+        let (least, most) = count_range(job);
+        let room = u32::try_from(ctx.config.max_tasks.saturating_sub(self.jobs.open_tasks()))
+            .unwrap_or(u32::MAX);
+        let may_add = !is_blocked && !(job.is_updating() && limit < wanted);
+        let most = if may_add {
+            most.min(job.len().saturating_add(room))
+        } else {
+            wanted
+        };
+        let least = if self.workloads.has_moves(id) {
+            wanted
+        } else {
+            least.max(scaler.least_count(ctx.now)).min(wanted)
+        };
+        let cpu = job
+            .spec
+            .sizing
+            .cpu
+            .unwrap_or_else(|| Bounds::new(job.spec.need.cpu, Some(job.spec.need.cpu)));
+        let mut limits = Limits::new(
+            cpu,
+            Bounds::new(
+                least.saturating_sub(absent),
+                Some(most.saturating_sub(absent)),
+            ),
+        );
+        limits.budget = budget;
+        Some(Fleet {
+            placed,
+            replicas,
+            limits,
+            is_blocked,
+        })
+    }
+
+    /// Resizes, adds, removes or moves replicas. Returns the reason why capacity is missing, if any is.
+    fn adjust_service(
+        &mut self,
+        id: JobId,
+        supervision: &mut Supervision,
+        scaler: &mut Scaler,
+        ctx: &mut Ctx<'_>,
+    ) -> Option<Shortfall> {
+        let mut fleet = self.fleet(id, &supervision.meters, scaler, ctx)?;
+        let mut change = adjust(&fleet.replicas, &scaler.need, &fleet.limits);
+        if change.added > 0 {
+            let job = self.jobs.get(&id)?;
+            fleet.limits.free = self.largest_free(job, ctx);
+            change = adjust(&fleet.replicas, &scaler.need, &fleet.limits);
+            if self.is_changing_version(job) && fleet.limits.free < change.added_size {
+                // A task that finds no node would make the update fail.
+                change.added = 0;
+            }
+        }
+        let job = self.jobs.get_mut(&id)?;
+        job.sizes.unfunded.cpu = change.unfunded;
+        let mut texts = Vec::new();
+        for ((index, before), cpu) in fleet
+            .placed
+            .iter()
+            .zip(&fleet.replicas)
+            .zip(&change.sizes)
+            .filter(|((_, before), cpu)| before.size != **cpu)
+        {
+            let mut size = job.size_of(*index);
+            size.cpu = *cpu;
+            supervision.meters.request(job, *index, size);
+            let (name, verb) = (
+                text::task_name(job.task_id(*index), Some(&job.spec)),
+                if *cpu > before.size { "grew" } else { "shrank" },
+            );
+            texts.push(format!(
+                "{name} {verb} from {} to {} cores",
+                text::cores(before.size),
+                text::cores(*cpu)
+            ));
+        }
+        if !texts.is_empty() || change.unfunded > 0 {
+            self.scheduler.on_resized();
+        }
+        let counted = self.change_count(id, &fleet, &change, scaler, ctx);
+        log_change(
+            id,
+            (texts, counted),
+            change
+                .sizes
+                .iter()
+                .fold(0, |sum, size| size.saturating_add(sum)),
+            (supervision, scaler),
+            ctx,
+        );
+        if change.missing == 0.0 || change.added > 0 {
+            scaler.refused_since = None;
+            self.move_replica(id, (&fleet, &change), supervision, scaler, ctx);
+            return None;
+        }
+        scaler.controller.note_shortage();
+        let is_refused = change.sizes.iter().any(|size| *size < change.largest);
+        scaler.refused_since = is_refused.then(|| scaler.refused_since.unwrap_or(ctx.now));
+        self.move_replica(id, (&fleet, &change), supervision, scaler, ctx);
+        let is_over_quota = fleet.is_blocked && !self.placer().is_within_quota(id, ctx);
+        let spec = &self.jobs.get(&id)?.spec;
+        Some(match spec.sizing.cpu {
+            _ if change.unfunded > 0 || is_over_quota => Shortfall::Quota,
+            _ if fleet.is_blocked || is_refused => Shortfall::NoCapacity(millis(change.missing)),
+            Some(range) if spec.sizing.count.is_none() && range.max == Some(change.largest) => {
+                Shortfall::CpuLimit
+            }
+            _ => Shortfall::CountLimit,
+        })
+    }
+
+    /// Adds or removes tasks. Returns a description of the change.
+    fn change_count(
+        &mut self,
+        id: JobId,
+        fleet: &Fleet,
+        change: &Adjustment,
+        scaler: &mut Scaler,
+        ctx: &mut Ctx<'_>,
+    ) -> Option<String> {
+        let job = self.jobs.get(&id)?;
+        let (before, load, mut size) = (job.wanted(), scaler.need.load, job.spec.need);
+        let count = match change.removed {
+            Some(at) => {
+                let index = fleet.placed.get(at).copied();
+                scaler.removed = scaler.need.peak.map(|(_, load)| (ctx.now, load));
+                self.scale_in(id, index.as_slice(), before.saturating_sub(1), ctx);
+                before.saturating_sub(1)
+            }
+            None if change.added > 0 => {
+                let count = before.saturating_add(change.added).min(count_range(job).1);
+                let next = self
+                    .workloads
+                    .successor(id, &self.jobs)
+                    .filter(|next| next.is_updating());
+                if let Some((next, wanted)) = next
+                    .map(|next| (next.id, count.min(count_range(next).1)))
+                    .filter(|(next, wanted)| {
+                        self.jobs
+                            .get(next)
+                            .is_some_and(|it| it.actor == ctx.me && it.wanted() < *wanted)
+                    })
+                {
+                    self.set_count(next, wanted, ctx);
+                }
+                if let Some((_, then)) = scaler.removed.take().filter(|(at, then)| {
+                    ctx.now < *at + SETTLING_TIME && SIMILAR_LOAD * load <= *then
+                }) {
+                    scaler.settled = Some((before + 1, then, ctx.now + SETTLING_TIME));
+                }
+                size.cpu = change.added_size;
+                self.set_placement_size(id, size, ctx);
+                self.set_count(id, count, ctx);
+                count
+            }
+            None => return None,
+        };
+        scaler.next_replication = ctx.now;
+        Some(format!("scaled from {before} to {}", text::tasks(count)))
+    }
+
+    /// Replaces a replica whose host has refused growth for a minute, or whose node is much slower than a free one.
+    fn move_replica(
+        &mut self,
+        id: JobId,
+        (fleet, change): (&Fleet, &Adjustment),
+        supervision: &mut Supervision,
+        scaler: &mut Scaler,
+        ctx: &mut Ctx<'_>,
+    ) -> Option<()> {
+        let job = self.jobs.get(&id).filter(|_| scaler.next_move <= ctx.now)?;
+        let is_calm = fleet.replicas.iter().all(|it| it.is_ready)
+            && change.added == 0
+            && change.removed.is_none();
+        if !is_calm
+            || permanent_obstacle(&job.spec).is_some()
+            || job.spec.sharing.each_node
+            || self.is_changing_version(job)
+            || self.workloads.has_moves(id)
+            || self.replication.is_handing_over()
+        {
+            return None;
+        }
+        let is_refused = scaler
+            .refused_since
+            .is_some_and(|since| since + MINUTE <= ctx.now);
+        scaler.next_move = ctx.now + MINUTE / 6;
+        let worth =
+            |replica: &Replica| replica.speed * if is_refused { cores(replica.size) } else { 1.0 };
+        let (index, worst) = fleet
+            .placed
+            .iter()
+            .zip(&fleet.replicas)
+            .min_by(|a, b| worth(a.1).total_cmp(&worth(b.1)))?;
+        let wanted = worst
+            .size
+            .saturating_add(millis(change.missing / worst.speed).min(fleet.limits.budget))
+            .min(change.largest);
+        let class = ClassId::of(&job.spec.class_name());
+        let hosts = possible_hosts(&job.spec, ctx.gossip).filter(|it| {
+            fleet
+                .replicas
+                .iter()
+                .all(|replica| replica.host != it.node.head())
+        });
+        let offers = hosts.map(|it| {
+            Replica::new(
+                it.load.free.cpu.min(wanted),
+                speed_on(class, it.facts.platform, ctx.knowledge),
+            )
+        });
+        let best = offers
+            .filter(|it| it.size >= worst.size)
+            .max_by(|a, b| worth(a).total_cmp(&worth(b)))?;
+        if worth(&best) < MOVE_GAIN * worth(worst) || fleet.limits.budget < best.size - worst.size {
+            return None;
+        }
+        scaler.next_move = ctx.now + MOVE_INTERVAL * (1 << scaler.moves.min(5));
+        scaler.moves += u32::from(!is_refused);
+        let (task, spec) = (job.task_id(*index), Arc::clone(&job.spec));
+        let why = if is_refused {
+            "its node has no free capacity"
+        } else {
+            "a faster node is free"
+        };
+        supervision.record.add_decision(
+            ctx.now,
+            format!("{} moves: {why}", text::task_name(task, Some(&spec))),
+        );
+        self.set_placement_size(
+            id,
+            starling_placement::Resources {
+                cpu: best.size,
+                ..spec.need
+            },
+            ctx,
+        );
+        self.begin_voluntary_move(task, MoveReason::Improved, ctx);
+        Some(())
+    }
+
+    /// Gives the controller's tuning to the other owners, and the need of a met target to the class.
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // Casts from floats saturate.
+    fn share_calibration(&mut self, id: JobId, scaler: &mut Scaler, ctx: &mut Ctx<'_>) {
+        let Some(job) = self.jobs.get_mut(&id) else {
+            return;
+        };
+        let (tuning, known) = (scaler.controller.proven(), job.sizes.calibration);
+        if scaler.next_learning <= ctx.now
+            && scaler.controller.missed_for() == Some(0.0)
+            && scaler.need.load > 0.0
+        {
+            scaler.next_learning = ctx.now + LEARNING_INTERVAL;
+            let values = [
+                (SizeColumn::Need, Some(scaler.need.cores)),
+                (SizeColumn::Knee, tuning.knee),
+            ];
+            self.targets
+                .measured
+                .extend(values.into_iter().filter_map(|(column, value)| {
+                    Some((job.spec.class_name(), column, libm::log(value?)))
+                }));
+        }
+        let next = Calibration {
+            version: (job.term, known.version.1.wrapping_add(1)),
+            margin: (1e3 * tuning.margin) as u32,
+            cost_us: (1e6 * tuning.cost.unwrap_or(0.0)) as u64,
+            ..calibration_with_knee(tuning.knee)
+        };
+        let pairs = [
+            (known.margin.into(), next.margin.into()),
+            (known.knee.into(), next.knee.into()),
+            (known.cost_us, next.cost_us),
+        ];
+        if scaler.next_replication <= ctx.now
+            && pairs
+                .iter()
+                .any(|(old, new): &(u64, u64)| old.abs_diff(*new) > old / 10)
+        {
+            (job.sizes.calibration, scaler.next_replication) = (next, ctx.now + MINUTE);
+            ctx.fx.saves.push(saved::save_job(job).lazy());
+            self.replication.broadcast_state(job, None, ctx.me);
+        }
+    }
+}
+
+/// Records resizes once they add up to a tenth of the total, and announces each change of the count.
+fn log_change(
+    id: JobId,
+    (mut texts, counted): (Vec<String>, Option<String>),
+    total: u32,
+    (supervision, scaler): (&mut Supervision, &mut Scaler),
+    ctx: &mut Ctx<'_>,
+) {
+    let ((rate, before), now) = (scaler.logged, scaler.need.rate);
+    if counted.is_none() && (texts.is_empty() || before.abs_diff(total) < before / 10) {
+        return;
+    }
+    scaler.logged = (now, total);
+    let reason = match scaler.controller.goal() {
+        _ if scaler.controller.is_futile() => "more CPU did not help".to_owned(),
+        Goal::Latency(_) if now > 1.15 * rate => {
+            format!("requests rose from {rate:.0}/s to {now:.0}/s")
+        }
+        Goal::Latency(_) if now < 0.85 * rate => {
+            format!("requests fell from {rate:.0}/s to {now:.0}/s")
+        }
+        _ => format!(
+            "the target needs {} cores at {now:.0}/s",
+            text::cores(millis(scaler.need.cores))
+        ),
+    };
+    if texts.len() > 3 {
+        texts = vec![format!(
+            "{} tasks were resized to {} cores in total",
+            texts.len(),
+            text::cores(total)
+        )];
+    }
+    let is_counted = counted.is_some();
+    texts.extend(counted);
+    let text = format!("{}: {reason}", texts.join("; "));
+    match is_counted {
+        true => supervision
+            .record
+            .announce(EventKind::JobScaled, id, text, ctx),
+        false => supervision.record.add_decision(ctx.now, text),
+    }
+}

@@ -1,0 +1,194 @@
+//! First sizes and predicted durations, from the measurements of a job's class.
+
+use std::time::Duration;
+
+use starling_gossip::Gossip;
+use starling_placement::plan::CachedNode;
+use starling_placement::sizing::{ScaleUp, cores, millis};
+use starling_placement::{ClassId, Column, Resources, could_ever};
+use starling_wire::observation::column_name;
+use starling_wire::{JobSpec, NodeId, PerformanceTarget};
+
+use super::SizeEstimate;
+use crate::context::as_candidate;
+use crate::demand::need_of;
+use crate::knowledge::Knowledge;
+
+/// The standard deviation of the logarithm of a run time that is assumed while there are few runs.
+const PRIOR_DEVIATION: f64 = 0.25;
+/// Half the width of an 80% interval, in standard deviations.
+const INTERVAL: f64 = 1.28;
+
+/// The columns of a class that sizing measures. All but `Serial` hold logarithms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SizeColumn {
+    /// The cores of one right-sized task.
+    Cpu,
+    /// The MiB of one right-sized task.
+    Memory,
+    /// The cores of all tasks of a service with a target, on the fastest platform.
+    Need,
+    /// The most cores that one task can use.
+    Knee,
+    /// The CPU seconds of one task on the fastest platform.
+    Work,
+    /// The part of that work that does not run in parallel.
+    Serial,
+    /// The CPU seconds of a request on this node's platform.
+    RequestCost,
+}
+
+impl SizeColumn {
+    pub(crate) fn name(self, gossip: &Gossip) -> String {
+        let name = match self {
+            Self::Cpu => "cpu",
+            Self::Memory => "memory",
+            Self::Need => "need",
+            Self::Knee => "knee",
+            Self::Work => "work",
+            Self::Serial => "serial",
+            Self::RequestCost => return column_name(Column::Platform(&gossip.my_fixed().platform)),
+        };
+        format!("size:{name}")
+    }
+
+    /// The mean, the variance and the number of a class's values.
+    fn summary(self, spec: &JobSpec, gossip: &Gossip) -> Option<(f64, f64, f64)> {
+        let summary =
+            gossip
+                .observations()
+                .summary(&spec.class_name(), &self.name(gossip), gossip.date())?;
+        Some((summary.mean, summary.variance, summary.count))
+    }
+
+    /// The typical value of a class.
+    pub(crate) fn typical(self, spec: &JobSpec, gossip: &Gossip) -> Option<f64> {
+        self.summary(spec, gossip).map(|(mean, ..)| libm::exp(mean))
+    }
+}
+
+/// A value for a class's column, which the engine has yet to publish.
+pub(crate) type SizeMeasurement = (String, SizeColumn, f64);
+
+/// The speed of a class on a platform relative to its fastest one; 1 if unknown.
+pub(crate) fn speed_on(class: ClassId, platform: &str, knowledge: &Knowledge) -> f64 {
+    let speed = knowledge.classes().speed(class, platform);
+    speed.map_or(1.0, |speed| speed.relative.max(0.01))
+}
+
+/// The nodes that accept tasks and meet a job's constraints, whatever the CPU of its tasks.
+pub(crate) fn possible_hosts<'a>(
+    spec: &'a JobSpec,
+    gossip: &'a Gossip,
+) -> impl Iterator<Item = CachedNode<'a, NodeId>> {
+    let mut need = need_of(spec);
+    need.resources.cpu = spec.sizing.cpu.map_or(spec.need.cpu, |cpu| cpu.min);
+    let nodes = gossip.members().filter_map(as_candidate);
+    nodes.filter(move |node| !node.load.draining && could_ever(&need, &node.facts).is_ok())
+}
+
+/// The size and duration of a job's tasks, if its class has been measured.
+#[allow(
+    clippy::cast_possible_truncation,
+    clippy::cast_precision_loss,
+    clippy::cast_sign_loss
+)] // Casts from floats saturate.
+pub(crate) fn estimate(
+    spec: &JobSpec,
+    gossip: &Gossip,
+    knowledge: &Knowledge,
+) -> Option<SizeEstimate> {
+    let (sizing, class) = (&spec.sizing, ClassId::of(&spec.class_name()));
+    let hosts = possible_hosts(spec, gossip)
+        .map(|node| (speed_on(class, node.facts.platform, knowledge), node));
+    let hosts: Vec<_> = hosts.collect();
+    let (speed, best) = hosts.iter().max_by(|a, b| {
+        a.0.total_cmp(&b.0)
+            .then(a.1.load.free.cpu.cmp(&b.1.load.free.cpu))
+    })?;
+    let column = match sizing.target {
+        None => SizeColumn::Cpu,
+        Some(PerformanceTarget::Finish(_)) => SizeColumn::Work,
+        Some(_) => SizeColumn::Need,
+    };
+    let (known, memory) = (
+        column.summary(spec, gossip),
+        SizeColumn::Memory.summary(spec, gossip),
+    );
+    let runs = known.or(memory)?.2;
+    let curve = SizeColumn::Work.typical(spec, gossip).map(|work| {
+        let serial = SizeColumn::Serial
+            .summary(spec, gossip)
+            .map_or(0.0, |(mean, ..)| mean);
+        ScaleUp::new(work / speed, serial)
+    });
+    let largest = sizing
+        .cpu
+        .map_or(spec.need.cpu, |cpu| cpu.limit(best.facts.capacity.cpu));
+    let mut count = spec.count;
+    let cpu = known.and_then(|(mean, ..)| match sizing.target {
+        None => Some(libm::exp(mean)),
+        Some(PerformanceTarget::Finish(ms)) => Some(curve?.first_size(
+            ms as f64 / 1e3,
+            sizing.total.is_some() || sizing.file.is_some(),
+        )),
+        Some(_) => {
+            let total = libm::exp(mean) / speed;
+            let each = SizeColumn::Knee
+                .typical(spec, gossip)
+                .unwrap_or(f64::INFINITY)
+                .min(cores(largest));
+            count = sizing
+                .count
+                .map_or(count, |range| range.limit(libm::ceil(total / each) as u32));
+            Some(total / f64::from(count))
+        }
+    });
+    let memory = memory.map(|(mean, ..)| {
+        (libm::ceil(libm::exp(mean)) as u64)
+            .saturating_mul(1 << 20)
+            .min(best.facts.capacity.memory)
+    });
+    let size = Resources {
+        cpu: sizing.cpu.zip(cpu).map_or(spec.need.cpu, |(range, cpu)| {
+            range.limit(millis(cpu).min(largest))
+        }),
+        memory: sizing
+            .memory
+            .zip(memory)
+            .map_or(spec.need.memory, |(range, memory)| range.limit(memory)),
+        disk: spec.need.disk,
+    };
+    let duration =
+        curve
+            .zip(SizeColumn::Work.summary(spec, gossip))
+            .map(|(curve, (_, variance, runs))| {
+                let spread = libm::exp(
+                    INTERVAL
+                        * libm::sqrt(variance + PRIOR_DEVIATION * PRIOR_DEVIATION / runs.max(1.0)),
+                );
+                // A task also gets the idle CPU that it can use.
+                let threads = gossip.observations().summary(
+                    &spec.class_name(),
+                    &column_name(Column::Threads),
+                    gossip.date(),
+                );
+                let idle = threads.map_or(0.0, |it| it.mean).min(cores(
+                    best.load.idle_cpu.min(spec.cpu_limit.unwrap_or(u32::MAX)),
+                ));
+                let span =
+                    |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+                span(curve.seconds(cores(size.cpu).max(idle)) / spread)
+                    ..=span(curve.seconds(cores(size.cpu)) * spread)
+            });
+    Some(SizeEstimate {
+        size,
+        count,
+        node: hosts
+            .iter()
+            .any(|(other, _)| *other < 0.95 * speed)
+            .then_some(best.node),
+        duration,
+        runs: libm::round(runs).max(1.0) as u32,
+    })
+}

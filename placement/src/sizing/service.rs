@@ -1,0 +1,448 @@
+//! The CPU that a service needs for its target, by square-root staffing with a margin that feedback tunes.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// The seconds between two steps.
+const PERIOD: f64 = ServiceController::PERIOD.as_secs_f64();
+/// Capacity is given back when it was not needed in this many steps (a minute).
+const HOLD_STEPS: usize = 30;
+/// Time constants of the averages of the arrival rate and of the cost of a request, in seconds.
+const RATE_MEMORY: f64 = 30.0;
+const COST_MEMORY: f64 = 60.0;
+/// Seconds in which overdue requests are to be worked off.
+const CATCH_UP: f64 = 10.0;
+/// A window ends when it has this many seconds and requests, or after [`MAX_WINDOW`] seconds.
+const MIN_WINDOW: f64 = 10.0;
+const MIN_REQUESTS: f64 = 20.0;
+const MAX_WINDOW: f64 = 60.0;
+/// The margin rises by this after a missed window, and settles where [`MISS_RATE`] of the windows are missed.
+const MARGIN_STEP: f64 = 0.15;
+const MISS_RATE: f64 = 0.02;
+const MIN_MARGIN: f64 = 0.25;
+const MAX_MARGIN: f64 = 4.0;
+/// Number of missed windows with ample capacity after which more CPU is known not to help.
+const FUTILE_WINDOWS: u32 = 6;
+/// Seconds after which more CPU is tried again.
+const RETRY_AFTER: f64 = 1_800.0;
+/// A task that falls behind while it uses less than this part of its size cannot use more.
+const SATURATED: f64 = 0.7;
+/// The least knee in cores.
+const MIN_KNEE: f64 = 0.0005;
+
+/// The quantity that a service's target limits.
+#[derive(Clone, Copy, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum Goal {
+    /// The 95th percentile of the latency, in seconds.
+    Latency(f64),
+    /// Units of progress per second.
+    Rate(f64),
+}
+
+/// The activity of one ready task in one period. With [`Goal::Rate`], `done` is its progress.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Activity {
+    /// Its reservation.
+    pub size: f64,
+    /// The speed of its node relative to the fastest platform.
+    pub speed: f64,
+    /// The cores that it used.
+    pub used: f64,
+    /// Requests that arrived.
+    pub arrived: f64,
+    /// Requests that were answered.
+    pub done: f64,
+    /// Answers that were slow or failed.
+    pub slow: f64,
+    /// Open requests that are older than the target.
+    pub overdue: f64,
+}
+
+/// The values that a controller has learned.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Tuning {
+    /// The factor of the square root of the load.
+    pub margin: f64,
+    /// The most cores that one task can use, if a limit was observed.
+    pub knee: Option<f64>,
+    /// CPU seconds per request on the fastest platform, if known.
+    pub cost: Option<f64>,
+}
+
+/// The capacity that a service should have, in cores of the fastest platform.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Requirement {
+    /// Requests per second.
+    pub rate: f64,
+    /// The cores that they keep busy.
+    pub load: f64,
+    /// The load and the margin.
+    pub cores: f64,
+    /// The highest `cores` and `load` of the last minute. `None` if measurements were missing in it.
+    pub peak: Option<(f64, f64)>,
+    /// The size below which a single request would be too slow.
+    pub least: f64,
+    /// The most cores that one task can use.
+    pub knee: Option<f64>,
+}
+
+/// Sums over the time in which the target is judged.
+#[derive(Clone, Copy, Debug, Default)]
+struct Window {
+    seconds: f64,
+    arrived: f64,
+    done: f64,
+    slow: f64,
+    /// Core-seconds that were used, and that the tasks could have used.
+    used: f64,
+    usable: f64,
+    /// Whether the required capacity was not available.
+    is_short: bool,
+}
+
+/// A run of missed windows.
+#[derive(Clone, Copy, Debug, Default)]
+struct Streak {
+    seconds: f64,
+    /// The number of tasks and the cores used in its first window.
+    first: (usize, f64),
+    /// Number of the latest windows that were missed with ample capacity.
+    futile: u32,
+}
+
+/// Estimates a service's need from the activity of its tasks.
+#[derive(Clone, Debug)]
+pub struct ServiceController {
+    goal: Goal,
+    tuning: Tuning,
+    /// The tuning of the last window that was met.
+    proven: Tuning,
+    rate: f64,
+    /// The arrivals of the previous period.
+    arrived: Option<f64>,
+    /// Decaying sums of CPU seconds on the fastest platform, and of answered requests.
+    work: f64,
+    done: f64,
+    /// The last three periods of each task.
+    recent: BTreeMap<u32, VecDeque<Activity>>,
+    window: Window,
+    streak: Option<Streak>,
+    has_judged: bool,
+    peaks: VecDeque<(f64, f64)>,
+}
+
+impl ServiceController {
+    /// The interval between steps.
+    pub const PERIOD: Duration = Duration::from_secs(2);
+
+    /// A controller that continues with an earlier tuning. A margin of 0 is replaced by the initial one.
+    pub fn new(goal: Goal, mut tuning: Tuning) -> Self {
+        if tuning.margin == 0.0 && matches!(goal, Goal::Latency(_)) {
+            tuning.margin = 1.5;
+        }
+        tuning.margin = tuning.margin.clamp(MIN_MARGIN, MAX_MARGIN);
+        let done = tuning.cost.map_or(0.0, |_| MIN_REQUESTS);
+        Self {
+            goal,
+            tuning,
+            proven: tuning,
+            rate: 0.0,
+            arrived: None,
+            work: done * tuning.cost.unwrap_or(0.0),
+            done,
+            recent: BTreeMap::new(),
+            window: Window::default(),
+            streak: None,
+            has_judged: false,
+            peaks: VecDeque::new(),
+        }
+    }
+
+    /// The goal.
+    pub const fn goal(&self) -> Goal {
+        self.goal
+    }
+
+    /// The current tuning.
+    pub const fn tuning(&self) -> Tuning {
+        self.tuning
+    }
+
+    /// The tuning with which the target was last met.
+    pub const fn proven(&self) -> Tuning {
+        Tuning {
+            cost: self.tuning.cost,
+            ..self.proven
+        }
+    }
+
+    /// The seconds for which the target has been missed: 0 if it is met, and `None` before the first window.
+    pub fn missed_for(&self) -> Option<f64> {
+        self.has_judged
+            .then(|| self.streak.map_or(0.0, |streak| streak.seconds))
+    }
+
+    /// Whether more CPU was tried and did not help.
+    pub fn is_futile(&self) -> bool {
+        self.streak
+            .is_some_and(|streak| streak.futile >= FUTILE_WINDOWS)
+    }
+
+    /// Measurements are missing, so nothing may be given back for a minute.
+    pub fn interrupt(&mut self) {
+        self.peaks.clear();
+    }
+
+    /// The last requirement could not be supplied.
+    pub const fn note_shortage(&mut self) {
+        self.window.is_short = true;
+    }
+
+    /// Adds one period with the activity of each ready task, by index.
+    pub fn step(&mut self, tasks: &[(u32, Activity)]) -> Requirement {
+        let sum = |of: fn(&Activity) -> f64| tasks.iter().map(|(_, task)| of(task)).sum::<f64>();
+        let (done, overdue, work) = (
+            sum(|it| it.done),
+            sum(|it| it.overdue),
+            sum(|it| it.used * it.speed),
+        );
+        let arrived = match self.goal {
+            Goal::Latency(_) => sum(|it| it.arrived),
+            Goal::Rate(rate) => rate * PERIOD,
+        };
+        self.follow_rate(arrived);
+        // The CPU use of an idle service is not the cost of its next request.
+        let is_idle = arrived + done + overdue == 0.0;
+        if !is_idle && !self.is_futile() {
+            let keep = 1.0 - PERIOD / COST_MEMORY;
+            (self.work, self.done) = (keep * self.work + work * PERIOD, keep * self.done + done);
+            self.tuning.cost = Some(self.work / self.done.max(1.0));
+        }
+        self.find_knee(tasks, done < 0.9 * arrived);
+        let knee = self.tuning.knee.unwrap_or(f64::INFINITY);
+        let window = &mut self.window;
+        window.seconds += PERIOD;
+        (window.arrived, window.done) = (window.arrived + arrived, window.done + done);
+        (window.slow, window.used) = (
+            window.slow + sum(|it| it.slow),
+            window.used + sum(|it| it.used) * PERIOD,
+        );
+        window.usable += tasks
+            .iter()
+            .map(|(_, task)| task.size.min(knee) * PERIOD)
+            .sum::<f64>();
+        self.judge(tasks.len(), overdue);
+        let overdue = if self.is_futile() { 0.0 } else { overdue };
+        self.requirement(overdue, if is_idle { work } else { 0.0 })
+    }
+
+    /// A moving average, which the last two periods replace if chance cannot explain their arrivals.
+    fn follow_rate(&mut self, arrived: f64) {
+        let before = self.arrived.replace(arrived);
+        let (span, count) =
+            before.map_or((PERIOD, arrived), |before| (2.0 * PERIOD, before + arrived));
+        self.rate += (arrived / PERIOD - self.rate) * PERIOD / RATE_MEMORY;
+        let expected = self.rate * span;
+        if let Goal::Rate(rate) = self.goal {
+            self.rate = rate;
+        } else if count > expected + 3.0 * libm::sqrt(expected) {
+            self.rate = count / span;
+        }
+    }
+
+    /// A task that falls behind for three periods and leaves its cores idle cannot use more than it does.
+    fn find_knee(&mut self, tasks: &[(u32, Activity)], is_below_rate: bool) {
+        let mut before = std::mem::take(&mut self.recent);
+        for (index, task) in tasks {
+            let mut periods = before.remove(index).unwrap_or_default();
+            periods.push_back(*task);
+            if periods.len() > 3 {
+                periods.pop_front();
+            }
+            let sum = |of: fn(&Activity) -> f64| periods.iter().map(of).sum::<f64>();
+            let (used, arrived) = (sum(|it| it.used) / 3.0, sum(|it| it.arrived));
+            let is_behind = match self.goal {
+                Goal::Latency(_) => {
+                    arrived - sum(|it| it.done) > 2.0 * libm::sqrt(arrived)
+                        && periods[0].overdue > 0.0
+                        && task.overdue > 0.0
+                }
+                Goal::Rate(_) => is_below_rate && periods.iter().all(|it| it.done > 0.0),
+            };
+            let knee = self.tuning.knee.unwrap_or(f64::INFINITY);
+            if periods.len() == 3 && !self.is_futile() {
+                if used > knee {
+                    self.tuning.knee = Some(f64::midpoint(knee, used));
+                } else if is_behind && used < SATURATED * periods[0].size.min(knee) {
+                    self.tuning.knee = Some(used.max(MIN_KNEE));
+                }
+            }
+            self.recent.insert(*index, periods);
+        }
+    }
+
+    /// Ends a complete window, and tunes the margin by its result.
+    fn judge(&mut self, tasks: usize, overdue: f64) {
+        let window = self.window;
+        let is_significant = window.arrived >= MIN_REQUESTS;
+        if window.seconds
+            < if is_significant {
+                MIN_WINDOW
+            } else {
+                MAX_WINDOW
+            }
+        {
+            return;
+        }
+        self.window = Window::default();
+        self.has_judged |= window.arrived > 0.0;
+        let is_missed = match self.goal {
+            Goal::Latency(_) => window.slow.max(overdue) > (0.05 * window.arrived).max(1.0),
+            Goal::Rate(_) => window.done + 1.0 < 0.98 * window.arrived,
+        };
+        if !is_missed {
+            let step = if window.arrived > 0.0 {
+                MARGIN_STEP * MISS_RATE
+            } else {
+                0.0
+            };
+            self.tuning.margin = (self.tuning.margin - step).max(MIN_MARGIN);
+            (self.streak, self.proven) = (None, self.tuning);
+            return;
+        }
+        let used = window.used / window.seconds;
+        let was_futile = self.is_futile();
+        let streak = self.streak.get_or_insert(Streak {
+            first: (tasks, used),
+            ..Streak::default()
+        });
+        let retries = libm::floor((streak.seconds + window.seconds) / RETRY_AFTER)
+            > libm::floor(streak.seconds / RETRY_AFTER);
+        let is_repeated = streak.seconds > 0.0;
+        streak.seconds += window.seconds;
+        if was_futile {
+            if retries {
+                (streak.futile, streak.first) = (0, (tasks, used));
+            }
+            return;
+        }
+        let is_busy = window.used > SATURATED * window.usable;
+        let has_doubled_in_vain = tasks >= 2 * streak.first.0.max(1) && used < 1.1 * streak.first.1;
+        let is_ample = has_doubled_in_vain || (self.tuning.margin >= MAX_MARGIN && !is_busy);
+        streak.futile = if is_ample { streak.futile + 1 } else { 0 };
+        // A larger margin does not cure a shortage. For idle tasks the question is settled sooner.
+        let steps = match (is_repeated, is_busy) {
+            (true, true) if window.is_short => 0.0,
+            (true, false) => 2.0,
+            _ => 1.0,
+        };
+        self.tuning.margin =
+            (self.tuning.margin + steps * MARGIN_STEP * (1.0 - MISS_RATE)).min(MAX_MARGIN);
+        if self.is_futile() {
+            self.tuning = self.proven();
+        }
+    }
+
+    fn requirement(&mut self, overdue: f64, background: f64) -> Requirement {
+        let Tuning { margin, knee, cost } = self.tuning;
+        let load = self.rate * cost.unwrap_or(0.0);
+        let bursts = margin * libm::sqrt(load * knee.map_or(1.0, |knee| knee.min(1.0)));
+        let backlog = load.min(overdue * cost.unwrap_or(0.0) / CATCH_UP);
+        let cores = (load + bursts + backlog).max(background);
+        if self.peaks.len() == HOLD_STEPS {
+            self.peaks.pop_front();
+        }
+        self.peaks.push_back((cores, load));
+        let peak = self.peaks.iter().fold((0.0_f64, 0.0_f64), |peak, it| {
+            (peak.0.max(it.0), peak.1.max(it.1))
+        });
+        let least = match (self.goal, cost) {
+            (Goal::Latency(target), Some(cost)) => 4.0 * cost / target,
+            _ => 0.1,
+        };
+        Requirement {
+            rate: self.rate,
+            load,
+            cores,
+            peak: (self.peaks.len() == HOLD_STEPS).then_some(peak),
+            least,
+            knee,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One period of a task with 4 cores, whose requests cost 0.1 s.
+    fn period(arrived: f64, done: f64, slow: f64) -> [(u32, Activity); 1] {
+        let (used, overdue) = (done * 0.1 / PERIOD, arrived - done);
+        [(
+            0,
+            Activity {
+                size: 4.0,
+                speed: 1.0,
+                used,
+                arrived,
+                done,
+                slow,
+                overdue,
+            },
+        )]
+    }
+
+    fn steady() -> ServiceController {
+        let mut controller = ServiceController::new(Goal::Latency(1.0), Tuning::default());
+        for _ in 0..60 {
+            controller.step(&period(20.0, 20.0, 0.0));
+        }
+        controller
+    }
+
+    #[test]
+    fn a_burst_counts_at_once_and_is_held_for_a_minute() {
+        let mut controller = steady();
+        let usual = controller.step(&period(20.0, 20.0, 0.0));
+        assert!((usual.cores - 2.46).abs() < 0.02, "{usual:?}");
+        controller.step(&period(60.0, 60.0, 0.0));
+        assert!((controller.step(&period(60.0, 60.0, 0.0)).load - 3.0).abs() < 1e-6);
+        let later = controller.step(&period(20.0, 20.0, 0.0));
+        assert!(
+            later.peak.is_some_and(|(cores, _)| cores > 5.0),
+            "{later:?}"
+        );
+        controller.interrupt();
+        assert_eq!(controller.step(&period(20.0, 20.0, 0.0)).peak, None);
+    }
+
+    #[test]
+    fn a_task_that_falls_behind_with_idle_cores_shows_its_knee() {
+        let mut controller = steady();
+        let knees = [(); 3].map(|()| controller.step(&period(40.0, 20.0, 0.0)).knee);
+        assert_eq!(knees, [None, None, Some(1.0)]);
+    }
+
+    #[test]
+    fn a_margin_that_does_not_help_is_given_back() {
+        let mut controller = steady();
+        let margin = controller.tuning().margin;
+        let steps = (0..100).position(|_| {
+            controller.step(&period(20.0, 20.0, 20.0));
+            controller.is_futile()
+        });
+        assert!(steps.is_some_and(|steps| steps > 60), "{steps:?}");
+        assert!((controller.tuning().margin - margin).abs() < 1e-9);
+        for _ in 0..10 {
+            controller.step(&period(20.0, 20.0, 0.0));
+        }
+        assert_eq!(
+            (controller.is_futile(), controller.missed_for()),
+            (false, Some(0.0))
+        );
+    }
+}

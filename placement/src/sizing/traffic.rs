@@ -1,0 +1,145 @@
+//! The requests that a task has received.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// Number of buckets in which a latency doubles. Neighbouring buckets differ by 9%.
+const BUCKETS_PER_DOUBLING: f64 = 8.0;
+
+/// The traffic from one node to one placement. `arrived`, `done`, `slow` and `connections` are cumulative, so a lost
+/// report loses nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RequestCounts {
+    /// HTTP requests that were sent to the task.
+    #[serde(rename = "a")]
+    pub arrived: u64,
+    /// Requests that were answered or have failed.
+    #[serde(rename = "d")]
+    pub done: u64,
+    /// Requests among `done` that failed or took longer than the job's `p95` target.
+    #[serde(rename = "s")]
+    pub slow: u64,
+    /// Unanswered requests that are older than the target.
+    #[serde(rename = "o")]
+    pub overdue: u32,
+    /// Connections through a service proxy.
+    #[serde(rename = "c")]
+    pub connections: u64,
+    /// Requests and connections that are open.
+    #[serde(rename = "n")]
+    pub open: u32,
+}
+
+impl RequestCounts {
+    /// The counts since an earlier report. If a counter has decreased, the report is delayed or its sender has restarted,
+    /// and nothing is counted.
+    #[must_use]
+    pub fn since(self, before: Self) -> Self {
+        let difference = || {
+            Some(Self {
+                arrived: self.arrived.checked_sub(before.arrived)?,
+                done: self.done.checked_sub(before.done)?,
+                slow: self.slow.checked_sub(before.slow)?,
+                connections: self.connections.checked_sub(before.connections)?,
+                ..self
+            })
+        };
+        difference().unwrap_or(Self {
+            overdue: self.overdue,
+            open: self.open,
+            ..Self::default()
+        })
+    }
+
+    /// The sum of all fields.
+    #[must_use]
+    pub const fn plus(self, other: Self) -> Self {
+        Self {
+            arrived: self.arrived.saturating_add(other.arrived),
+            done: self.done.saturating_add(other.done),
+            slow: self.slow.saturating_add(other.slow),
+            overdue: self.overdue.saturating_add(other.overdue),
+            connections: self.connections.saturating_add(other.connections),
+            open: self.open.saturating_add(other.open),
+        }
+    }
+}
+
+/// A histogram of latencies from 1 microsecond to an hour.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Latencies(BTreeMap<u8, u32>);
+
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // Casts from floats saturate.
+impl Latencies {
+    /// Counts one request.
+    pub fn record(&mut self, latency: Duration) {
+        let bucket = BUCKETS_PER_DOUBLING * libm::log2(1e6 * latency.as_secs_f64());
+        self.count(bucket as u8, 1);
+    }
+
+    fn count(&mut self, bucket: u8, requests: u32) {
+        let count = self.0.entry(bucket).or_default();
+        *count = count.saturating_add(requests);
+    }
+
+    /// Counts the requests of another histogram.
+    pub fn add(&mut self, other: &Self) {
+        for (bucket, requests) in &other.0 {
+            self.count(*bucket, *requests);
+        }
+    }
+
+    /// Whether no request was counted.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Number of requests.
+    pub fn requests(&self) -> u64 {
+        self.0.values().copied().map(u64::from).sum()
+    }
+
+    /// The latency within which `share` of the requests were answered, to 5%. `None` without requests.
+    #[allow(clippy::cast_precision_loss)]
+    pub fn quantile(&self, share: f64) -> Option<Duration> {
+        let (rank, mut seen) = (share * self.requests() as f64, 0.0);
+        let (bucket, _) = self.0.iter().find(|(_, requests)| {
+            seen += f64::from(**requests);
+            seen >= rank
+        })?;
+        let micros = libm::exp2((f64::from(*bucket) + 0.5) / BUCKETS_PER_DOUBLING);
+        Some(Duration::from_micros(micros as u64))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quantile_is_within_five_percent() {
+        let mut latencies = Latencies::default();
+        assert_eq!(latencies.quantile(0.95), None);
+        (1..=1_000).for_each(|millis| latencies.record(Duration::from_millis(millis)));
+        latencies.record(Duration::ZERO);
+        latencies.record(Duration::MAX);
+        let p95 = latencies.quantile(0.95).map(|it| it.as_millis());
+        assert!(matches!(p95, Some(902..=998)), "{p95:?}");
+    }
+
+    #[test]
+    fn a_delayed_report_is_not_a_burst() {
+        let counts = |arrived, open| RequestCounts {
+            arrived,
+            open,
+            ..RequestCounts::default()
+        };
+        assert_eq!(counts(7, 2).since(counts(4, 3)), counts(3, 2));
+        assert_eq!(counts(2, 1).since(counts(4, 3)), counts(0, 1));
+    }
+}
