@@ -1,5 +1,6 @@
 //! A thin client: one method per endpoint.
 
+mod performance;
 mod sharing;
 mod transport;
 mod volume_archives;

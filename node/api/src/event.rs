@@ -134,6 +134,16 @@ kinds! {
     Missed = "missed",
     /// A task is being stopped to free capacity for another task, and will be rescheduled.
     TaskPreempted = "task-preempted",
+    /// A job's target cannot be met.
+    TargetMissed = "target-missed",
+    /// A job's target is met again.
+    TargetMet = "target-met",
+    /// The number of a job's tasks was changed to meet its target.
+    JobScaled = "job-scaled",
+    /// An idle service has stopped its tasks.
+    JobAsleep = "job-asleep",
+    /// A sleeping service is starting its tasks.
+    JobAwake = "job-awake",
 }
 
 impl fmt::Display for EventKind {

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{ImageIdView, JobRequest, LastRun, NodeRef, RunOfView, UpdateView};
+use crate::{ImageIdView, JobRequest, LastRun, NodeRef, RunOfView, TargetView, UpdateView};
 
 /// The response to a job submission.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -107,6 +107,10 @@ pub struct JobSummary {
     /// Status of the update, if this job replaces or replaced an earlier version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<UpdateView>,
+    /// State of the target, if the job has `target` or `sleep_after`. Of finished jobs, only those that have succeeded
+    /// with a `finish` target have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<TargetView>,
 }
 
 /// The status of a job's schedule.

@@ -19,6 +19,7 @@ mod log;
 mod lookup;
 mod node;
 mod partition;
+mod performance;
 mod policy;
 pub mod quantity;
 mod request;
@@ -58,6 +59,10 @@ pub use node::{
     TokenView, VmsView,
 };
 pub use partition::{DuplicateView, PartitionView, SideView, Silence, SilentView};
+pub use performance::{
+    DecisionView, EstimateView, NeedView, PerformanceView, RequestsView, SampleView, SizeView,
+    TargetKind, TargetState, TargetView, TaskUsageView,
+};
 pub use policy::{
     JobPriority, OverlapPolicy, PartitionPolicy, PullPolicy, ReconcilePolicy, RestartPolicy,
 };

@@ -16,7 +16,7 @@ pub struct ServiceView {
     /// Ingress routes to the service, as `HOST` or `HOST/PATH`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub publish: Vec<String>,
-    /// The ready tasks.
+    /// The ready tasks; empty if the service is asleep.
     pub endpoints: Vec<EndpointView>,
 }
 

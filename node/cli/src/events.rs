@@ -95,6 +95,7 @@ pub(crate) fn event_line(event: &Event, style: Style) -> String {
         | EventKind::TaskDisplaced
         | EventKind::TaskPreempted
         | EventKind::PeerRefused
+        | EventKind::TargetMissed
         | EventKind::PromiseBroken => Tone::Bad,
         EventKind::NodeSuspect
         | EventKind::TaskRetried

@@ -3,10 +3,11 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use serde::Serialize;
 use starling_api::{
     ApiError, Client, ClientError, HealthRequest, JobDetail, JobRequest, JobSummary, NodeRef,
-    OriginView, PartitionPolicy, PredictedView, ProgressView, PullPolicy, ReconcilePolicy,
-    RestartPolicy, RunsOn, TaskView, choose_node, codes,
+    OriginView, PartitionPolicy, PerformanceView, PredictedView, ProgressView, PullPolicy,
+    ReconcilePolicy, RestartPolicy, RunsOn, TaskUsageView, TaskView, choose_node, codes,
 };
 
 use crate::connect::Connect;
@@ -14,7 +15,7 @@ use crate::error::CliError;
 use crate::node_page::node_page;
 use crate::output::{self, Page, Style};
 use crate::ps::{job_state, ran, state, task_tone, tasks_table};
-use crate::{resolve, units, why};
+use crate::{performance, resolve, units, why};
 
 /// Maximum number of tasks to list for a job.
 const MAX_LISTED: usize = 20;
@@ -69,6 +70,23 @@ async fn node(
     Ok(ExitCode::SUCCESS)
 }
 
+/// The JSON of a job or a task with its measurements.
+#[derive(Serialize)]
+struct Measured<'a, T, M> {
+    #[serde(flatten)]
+    subject: &'a T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    performance: Option<M>,
+}
+
+/// A job's measurements. They are optional, because an older daemon has none.
+async fn measurements(client: &Client, job: &JobSummary) -> Option<PerformanceView> {
+    if job.running == 0 && job.target.is_none() {
+        return None;
+    }
+    client.job_performance(&job.id).await.ok()
+}
+
 /// Shows a job or a task.
 async fn work(client: &Client, args: &InspectArgs) -> Result<ExitCode, CliError> {
     let now = units::now_ms();
@@ -79,11 +97,16 @@ async fn work(client: &Client, args: &InspectArgs) -> Result<ExitCode, CliError>
         if let Some(schedule) = &mut job.summary.schedule {
             schedule.last_run = crate::runs::last_run(client, &job.summary.id).await?;
         }
+        let performance = measurements(client, &job.summary).await;
         if args.json {
-            output::json(&job)?;
+            let subject = &job;
+            output::json(&Measured {
+                subject,
+                performance,
+            })?;
         } else {
             hide_env(&mut job.spec, args.show_env);
-            output::line(&job_page(&job, now, style))?;
+            output::line(&job_page(&job, performance.as_ref(), now, style))?;
         }
         return Ok(ExitCode::SUCCESS);
     };
@@ -92,13 +115,19 @@ async fn work(client: &Client, args: &InspectArgs) -> Result<ExitCode, CliError>
         hide_env(&mut job.spec, args.show_env);
     }
     let task = resolve::task(&job, index)?;
+    let usage = measurements(client, &job.summary).await.unwrap_or_default();
+    let performance = usage.tasks.iter().find(|usage| usage.index == index);
     if args.json {
-        output::json(task)?;
+        let subject = task;
+        output::json(&Measured {
+            subject,
+            performance,
+        })?;
     } else {
         // The prediction is optional, because the owner may be unreachable.
         let why = client.why(&task.id).await.ok();
         let predicted = why.as_ref().and_then(why::predicted);
-        output::line(&task_page(&job, task, predicted, now, style))?;
+        output::line(&task_page(&job, task, predicted, performance, now, style))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -111,15 +140,23 @@ fn hide_env(spec: &mut JobRequest, shows: bool) {
     }
 }
 
-pub(crate) fn job_page(job: &JobDetail, now_ms: u64, style: Style) -> String {
+pub(crate) fn job_page(
+    job: &JobDetail,
+    measured: Option<&PerformanceView>,
+    now_ms: u64,
+    style: Style,
+) -> String {
     let summary = &job.summary;
     let mut page = Page::new(style);
     page.fact("job", &summary.id)
         .fact("name", &summary.name)
         .fact("project", &summary.project)
         .fact("state", job_state(summary))
-        .fact("tasks", &numbers(job))
-        .fact("retries", &summary.retries.to_string())
+        .fact("tasks", &numbers(job));
+    if let Some(measured) = measured {
+        performance::facts(&mut page, measured, now_ms);
+    }
+    page.fact("retries", &summary.retries.to_string())
         .fact("submitted", &when(summary.submitted_at_ms, now_ms))
         .fact("last run", &last_run(summary).unwrap_or_default())
         .fact("next runs", &next_runs(summary))
@@ -134,6 +171,9 @@ pub(crate) fn job_page(job: &JobDetail, now_ms: u64, style: Style) -> String {
     if job.tasks.len() > listed {
         let rest = job.tasks.len() - listed;
         page.block(&format!("and {rest} more: `starling ps {}`", summary.id));
+    }
+    if let Some(measured) = measured {
+        performance::usage_table(&mut page, measured, style);
     }
     page.finish()
 }
@@ -164,6 +204,7 @@ pub(crate) fn task_page(
     job: &JobDetail,
     task: &TaskView,
     predicted: Option<&PredictedView>,
+    usage: Option<&TaskUsageView>,
     now_ms: u64,
     style: Style,
 ) -> String {
@@ -193,6 +234,10 @@ pub(crate) fn task_page(
             "slowdown",
             &task.promise.as_ref().map(why::promise).unwrap_or_default(),
         );
+    if let Some(usage) = usage {
+        performance::usage_facts(&mut page, std::slice::from_ref(usage), usage.suggested);
+        page.fact("node ports", &usage.ports.join(", "));
+    }
     request(&mut page, &job.spec);
     let shown = style.paint(task_tone(task.state), &task.state.to_string());
     page.block(&format!(
@@ -232,7 +277,13 @@ fn request(page: &mut Page, spec: &JobRequest) {
     };
     let number = |number: Option<u32>| number.map(|n| n.to_string()).unwrap_or_default();
     let env: Vec<_> = spec.env.iter().map(|(k, v)| format!("{k}={v}")).collect();
-    let cpu = spec.cpu.as_ref().map(ToString::to_string);
+    let [target, count, cpu, memory, sleep_after, total] =
+        performance::settings(spec).map(|(_, value)| Some(value).filter(|it| !it.is_empty()));
+    let cpu = cpu.or_else(|| spec.cpu.as_ref().map(ToString::to_string));
+    let exposed = spec.expose.iter().map(|port| match port {
+        0 => "auto".to_owned(),
+        port => port.to_string(),
+    });
     let tries = spec
         .attempts
         .map(|tries| format!(", up to {tries} attempts"));
@@ -337,6 +388,7 @@ fn request(page: &mut Page, spec: &JobRequest) {
         .fact("read-only", yes(spec.read_only))
         .fact("volumes", &spec.volumes.join(", "))
         .fact("ports", &spec.ports.join(", "))
+        .fact("expose", &exposed.collect::<Vec<_>>().join(", "))
         .fact("publish", &spec.publish.join(", "))
         .fact("healthcheck", &health.unwrap_or_default())
         .fact("networks", &networks)
@@ -359,8 +411,16 @@ fn request(page: &mut Page, spec: &JobRequest) {
             spec.stop_signal.as_deref().unwrap_or_default(),
         )
         .fact("pids limit", &number(spec.pids))
+        .fact(
+            "run target",
+            &target
+                .filter(|_| spec.schedule.is_some())
+                .unwrap_or_default(),
+        )
+        .fact("count", &spec.max_count.and(count).unwrap_or_default())
+        .fact("sleep after", &sleep_after.unwrap_or_default())
         .fact("cpu", &cpu.unwrap_or_default())
-        .fact("memory", &amount(&spec.memory))
+        .fact("memory", &memory.unwrap_or_else(|| amount(&spec.memory)))
         .fact("disk", &amount(&spec.disk))
         .fact("request", &reserved.join(", "))
         .fact("resources", &resources.collect::<Vec<_>>().join(", "))
@@ -379,6 +439,8 @@ fn request(page: &mut Page, spec: &JobRequest) {
         .fact("partition", partition)
         .fact("reconcile", reconcile)
         .fact("metric", &counter.unwrap_or_default())
+        .fact("total", &total.unwrap_or_default())
+        .fact("reads", spec.progress_file.as_deref().unwrap_or_default())
         .fact("token file", yes(spec.fence))
         .fact("reschedule", &delay.unwrap_or_default())
         .fact("limit", &promise.unwrap_or_default());
@@ -426,7 +488,7 @@ fn command(words: &[String]) -> String {
     quoted.collect::<Vec<_>>().join(" ")
 }
 
-fn numbers(job: &JobDetail) -> String {
+pub(crate) fn numbers(job: &JobDetail) -> String {
     let summary = &job.summary;
     let parts = [
         (summary.pending, "waiting"),

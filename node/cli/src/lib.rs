@@ -33,6 +33,7 @@ mod offline;
 mod open;
 pub mod output;
 mod partitions;
+mod performance;
 mod plan;
 mod printer;
 mod profile;

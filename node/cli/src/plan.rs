@@ -6,20 +6,20 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use starling_api::{
-    Client, JobDetail, JobRequest, JobState, JobSummary, NodeState, NodeView, RestartPolicy,
-    RunsOn, UpdateState,
+    Client, EstimateView, JobDetail, JobRequest, JobState, JobSummary, NodeState, NodeView,
+    RestartPolicy, RunsOn, UpdateState,
 };
 use starling_jobfile::desired_jobs::{DesiredJob, DesiredJobs};
 use starling_placement::Capability;
-use starling_request::{request_from_spec, spec_from_request};
+use starling_request::{is_retarget, request_from_spec, spec_from_request};
 
 use crate::apply::FileArgs;
 use crate::connect::Connect;
 use crate::error::CliError;
-use crate::images;
 use crate::output::{self, Style, Tone};
 use crate::projects::QuotaChange;
 use crate::ps::{replaces, silent};
+use crate::{images, performance};
 
 /// Exit code when there are changes.
 const CHANGES: u8 = 2;
@@ -64,6 +64,8 @@ pub(crate) enum UpdateStrategy {
     Scaled,
     /// Stopped replicas are restarted; the others keep running.
     Restored,
+    /// The target, the ranges or `sleep_after` change; the tasks keep running.
+    Retargeted,
     /// A rolling update replaces the tasks.
     Updated,
     /// The job is stopped, and resubmitted once it has finished.
@@ -75,8 +77,12 @@ impl UpdateStrategy {
     fn of(before: &JobRequest, after: &JobRequest, fields: &[String]) -> Self {
         let is_service =
             |job: &JobRequest| job.restart == Some(RestartPolicy::Always) && job.schedule.is_none();
+        let is_fixed = before.max_count.is_none() && after.max_count.is_none();
+        let specs = [before, after].map(|job| spec_from_request(job.clone()));
+        let is_retarget = matches!(&specs, [Ok(before), Ok(after)] if is_retarget(before, after));
         match is_service(before) && is_service(after) {
-            true if fields == ["count"] => Self::Scaled,
+            true if fields == ["count"] && is_fixed => Self::Scaled,
+            _ if is_retarget && fields != [REPLICAS] => Self::Retargeted,
             true if fields == [REPLICAS] && after.on != Some(RunsOn::EachNode) => Self::Restored,
             true => Self::Updated,
             false => Self::Replaced,
@@ -87,6 +93,7 @@ impl UpdateStrategy {
         match self {
             Self::Scaled => "existing tasks keep running",
             Self::Restored => "missing replicas are restarted",
+            Self::Retargeted => "no restart",
             Self::Updated => "rolling update",
             Self::Replaced => "stop and resubmit",
         }
@@ -114,6 +121,12 @@ pub(crate) struct Step {
     /// State of an unfinished update to the version in the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) update: Option<UpdateState>,
+    /// The old and new values of a change without a restart.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) values: Option<String>,
+    /// The predicted size and duration of the new tasks of a job with a target or a range.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) estimate: Option<EstimateView>,
     /// Index of the step for the service on each node that replaces this job.
     #[serde(skip)]
     pub(crate) successor: Option<usize>,
@@ -145,7 +158,14 @@ pub(crate) async fn plan(args: PlanArgs) -> Result<ExitCode, CliError> {
     let client = args.connect.client()?;
     images::last_built(&client, &mut file.wanted.jobs).await?;
     file.on_each(&client).await?;
-    let plan = Plan::make(&client, &file.wanted, args.file.prune).await?;
+    let mut plan = Plan::make(&client, &file.wanted, args.file.prune).await?;
+    for (one, step) in file.wanted.jobs.iter().zip(&mut plan.steps) {
+        let sizing = performance::sizing(&one.job);
+        let is_sized = sizing.target.is_some() || sizing.cpu.is_some() || sizing.memory.is_some();
+        if is_sized && (step.action == Action::New || step.how == Some(UpdateStrategy::Replaced)) {
+            step.estimate = Some(client.estimate(&one.job).await?);
+        }
+    }
     if args.json {
         output::json(&plan)?;
     } else {
@@ -273,6 +293,8 @@ impl Plan {
                     twins: Vec::new(),
                     how: None,
                     update: None,
+                    values: None,
+                    estimate: None,
                     successor: None,
                     before: None,
                 });
@@ -299,11 +321,12 @@ impl Plan {
                 Action::Changed => (
                     "~",
                     Tone::Busy,
-                    match step.how {
-                        Some(how) => {
+                    match (step.how, &step.values) {
+                        (Some(how), Some(values)) => format!("{values}, {}", how.description()),
+                        (Some(how), None) => {
                             format!("changed: {}; {}", step.fields.join(", "), how.description())
                         }
-                        None => format!("changed: {}", step.fields.join(", ")),
+                        (None, _) => format!("changed: {}", step.fields.join(", ")),
                     },
                 ),
                 Action::Unchanged => match step.update {
@@ -332,6 +355,9 @@ impl Plan {
                     "not in the file: keeps running; --prune stops it".to_owned(),
                 ),
             };
+            if let Some(estimate) = &step.estimate {
+                description += &format!("; {}", performance::estimate(estimate));
+            }
             if !step.twins.is_empty() {
                 description += &format!("; duplicates will be stopped: {}", step.twins.join(", "));
             }
@@ -407,14 +433,18 @@ fn step(wanted: &DesiredJob, existing: &[&JobDetail]) -> Step {
     };
     let updating =
         current.filter(|job| action == Action::Unchanged && replaces(&job.summary).is_some());
+    let how = before.map(|job| UpdateStrategy::of(&job.spec, &wanted.job, &fields));
+    let retargeted = before.filter(|_| how == Some(UpdateStrategy::Retargeted));
     Step {
+        values: retargeted.map(|job| performance::changes(&job.spec, &wanted.job)),
+        estimate: None,
         update: updating.and_then(|job| Some(job.summary.update.as_ref()?.state)),
         name: wanted.name().to_owned(),
         action,
         job: current
             .filter(|_| action != Action::New)
             .map(|job| job.summary.id.clone()),
-        how: before.map(|job| UpdateStrategy::of(&job.spec, &wanted.job, &fields)),
+        how,
         fields,
         twins: running.map(|job| job.summary.id.clone()).collect(),
         successor: None,

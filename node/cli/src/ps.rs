@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use starling_api::{
-    JobState, JobSummary, LastRun, NodeRef, RunResult, TaskState, TaskView, UpdateState,
+    JobState, JobSummary, LastRun, NodeRef, RunResult, TargetState, TaskState, TaskView,
+    UpdateState,
 };
 
 use crate::connect::Connect;
 use crate::error::CliError;
 use crate::output::{self, Style, Tone};
 use crate::table::Rows;
-use crate::{resolve, runs, units, values};
+use crate::{performance, resolve, runs, units, values};
 
 /// List the cluster's jobs, or a job's tasks
 #[derive(Args, Debug)]
@@ -43,6 +44,7 @@ pub struct PsArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum StateFilter {
     Active,
+    Asleep,
     Scheduled,
     Updating,
     Stopping,
@@ -56,6 +58,9 @@ impl StateFilter {
         match job.state {
             JobState::Active if job.schedule.is_some() => Self::Scheduled,
             JobState::Active if replaces(job).is_some() => Self::Updating,
+            JobState::Active if performance::state(job) == Some(TargetState::Asleep) => {
+                Self::Asleep
+            }
             JobState::Active => Self::Active,
             JobState::Stopping => Self::Stopping,
             JobState::Finished if job.failed > 0 => Self::Failed,
@@ -69,6 +74,7 @@ impl StateFilter {
 pub(crate) fn job_state(job: &JobSummary) -> &'static str {
     match StateFilter::of(job) {
         StateFilter::Active => "active",
+        StateFilter::Asleep => "asleep",
         StateFilter::Scheduled => "scheduled",
         StateFilter::Updating => "updating",
         StateFilter::Stopping => "stopping",
@@ -161,6 +167,10 @@ pub(crate) fn jobs_table(jobs: &[JobSummary], now_ms: u64, style: Style) -> Stri
     if has_schedules {
         heads.extend(["LAST RUN", "RESULT", "NEXT RUN"]);
     }
+    let target = |job: &JobSummary| Some(performance::summary(job.target.as_ref()?, now_ms));
+    if jobs.iter().filter_map(target).any(|text| !text.is_empty()) {
+        heads.push("~TARGET");
+    }
     let mut rows = Rows::new(&heads);
     let replaced: BTreeSet<&str> = jobs.iter().filter_map(replaces).collect();
     for job in jobs {
@@ -197,7 +207,8 @@ pub(crate) fn jobs_table(jobs: &[JobSummary], now_ms: u64, style: Style) -> Stri
                 job.owner.label().to_owned(),
             ]
             .into_iter()
-            .chain(runs),
+            .chain(runs)
+            .chain([target(job).unwrap_or_default()]),
         );
     }
     if rows.is_empty() {
@@ -259,7 +270,11 @@ fn job_tone(job: &JobSummary) -> Tone {
     match job.state {
         _ if job.failed > 0 => Tone::Bad,
         JobState::Active if last_result == Some(RunResult::Failed) => Tone::Bad,
-        JobState::Active => Tone::Good,
+        JobState::Active => match performance::state(job) {
+            Some(TargetState::NotMet) => Tone::Bad,
+            Some(TargetState::Asleep) => Tone::Plain,
+            _ => Tone::Good,
+        },
         JobState::Stopping => Tone::Busy,
         JobState::Finished => Tone::Plain,
         JobState::Stopped => Tone::Dim,

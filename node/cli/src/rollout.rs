@@ -189,9 +189,13 @@ impl Rollout<'_> {
         };
         let refused = match how {
             UpdateStrategy::Replaced => return Ok(None),
+            UpdateStrategy::Retargeted => match self.client.retarget_job(job, &wanted.job).await {
+                Ok(_) => return Ok(Some(done(job, None))),
+                Err(refused) => refused,
+            },
             UpdateStrategy::Scaled | UpdateStrategy::Restored => {
-                match self.client.scale_job(job, wanted.job.count).await {
-                    Ok(_) => return Ok(Some(done(job, None))),
+                match self.scale(job, &wanted.job).await {
+                    Ok(()) => return Ok(Some(done(job, None))),
                     Err(refused) => refused,
                 }
             }
@@ -216,6 +220,21 @@ impl Rollout<'_> {
             }
             refused => Err(refused.into()),
         }
+    }
+
+    /// Scales a service, which also restarts its stopped replicas. A count in a range stays as it is, pinned or not.
+    async fn scale(&self, id: &str, wanted: &JobRequest) -> Result<(), ClientError> {
+        if wanted.max_count.is_none() {
+            return self.client.scale_job(id, wanted.count).await.map(drop);
+        }
+        let job = self.client.job_summary(id).await?;
+        let pinned = job.target.and_then(|target| target.pinned);
+        let count = pinned.unwrap_or_else(|| job.count.max(wanted.count));
+        self.client.scale_job(id, count).await?;
+        if pinned.is_none() {
+            self.client.unpin_job(id).await?;
+        }
+        Ok(())
     }
 
     /// Resubmits the previous version of a job whose replacement was rejected.

@@ -43,6 +43,12 @@ fn services_table(services: &[ServiceView], style: Style) -> String {
             "" => service.name.clone(),
             project => format!("{project}/{}", service.name),
         };
+        if service.endpoints.is_empty() {
+            rows.row(
+                Tone::Plain,
+                [&name, "asleep", "-", "-", "0"].map(str::to_owned),
+            );
+        }
         for endpoint in &service.endpoints {
             let tcp = endpoint.ports.iter().map(ToString::to_string);
             let udp = endpoint.udp.iter().map(|port| format!("{port}/udp"));

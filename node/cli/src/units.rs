@@ -69,6 +69,14 @@ pub(crate) fn zoned(at_ms: u64) -> String {
     moment_in(at_ms, TimeZone::system(), "%F %T %Z")
 }
 
+/// Formats a time as `04:13:07`, with the date if it is 12 hours or more from now.
+pub(crate) fn time_of_day(at_ms: u64, now_ms: u64) -> String {
+    match at_ms.abs_diff(now_ms) < 12 * 3_600_000 {
+        true => moment_in(at_ms, TimeZone::system(), "%T"),
+        false => moment(at_ms),
+    }
+}
+
 fn moment_in(at_ms: u64, zone: TimeZone, format: &str) -> String {
     let at = i64::try_from(at_ms).ok();
     let at = at.and_then(|at| Timestamp::from_millisecond(at).ok());

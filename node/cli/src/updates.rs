@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use starling_api::quantity::AUTO;
 use starling_api::{Changed, Client, JobSummary, UpdateState};
 
 use crate::connect::Connect;
@@ -15,19 +16,34 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Change the number of replicas of a service
 ///
-/// The remaining replicas keep running. A service is a job with restart = "always".
+/// The remaining replicas keep running. A service is a job with restart = "always". If its `count` is a range, a number pins
+/// the count and `auto` lets the target choose it again.
 #[derive(Args, Debug)]
 pub struct ScaleArgs {
     /// Job name or ID
     job: String,
-    /// Desired number of replicas
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    count: u32,
+    /// Desired number of replicas, or `auto`
+    #[arg(value_parser = replicas)]
+    count: Replicas,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     connect: Connect,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Replicas {
+    Fixed(u32),
+    Auto,
+}
+
+fn replicas(text: &str) -> Result<Replicas, String> {
+    match text.parse() {
+        Ok(count @ 1..=100_000) => Ok(Replicas::Fixed(count)),
+        _ if text == AUTO => Ok(Replicas::Auto),
+        _ => Err(format!("expected a number from 1 to 100000, or `{AUTO}`")),
+    }
 }
 
 /// Restart all tasks of a job, one after another
@@ -71,12 +87,29 @@ pub(crate) struct UpdateFlags {
 pub(crate) async fn scale(args: ScaleArgs) -> Result<ExitCode, CliError> {
     let client = args.connect.client()?;
     let job = whole_job(&client, &args.job).await?;
-    let changed = client.scale_job(&job, args.count).await?;
+    let (changed, text) = match args.count {
+        Replicas::Auto => {
+            let text = format!("the target of {job} chooses its count");
+            (client.unpin_job(&job).await?, text)
+        }
+        Replicas::Fixed(count) => {
+            let is_range = client
+                .job_without_tasks(&job)
+                .await?
+                .spec
+                .max_count
+                .is_some();
+            let mut text = format!("scaling {job} to {}", output::count(count.into(), "task"));
+            if is_range {
+                text += &format!("; the count is pinned until `starling scale {job} {AUTO}`");
+            }
+            (client.scale_job(&job, count).await?, text)
+        }
+    };
     if args.json {
         output::json(&changed)?;
     } else {
-        let tasks = output::count(args.count.into(), "task");
-        output::line(&format!("scaling {job} to {tasks}"))?;
+        output::line(&text)?;
     }
     Ok(ExitCode::SUCCESS)
 }

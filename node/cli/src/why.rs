@@ -1,4 +1,4 @@
-//! `starling why`: explains a task's placement.
+//! `starling why`: explains a task's placement or a job's size.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use starling_api::{
-    AllocationsView, CandidateView, Client, ClientError, OfferView, PredictedView, ScorePart,
-    SlowdownView, TaskState, VerdictView, WhyView,
+    AllocationsView, CandidateView, Client, ClientError, JobDetail, OfferView, PredictedView,
+    ScorePart, SlowdownView, TaskState, VerdictView, WhyView,
 };
 
 use crate::connect::Connect;
@@ -17,14 +17,17 @@ use crate::error::CliError;
 use crate::offline::fits;
 use crate::output::{self, Page, Style, Tone};
 use crate::table::Rows;
-use crate::{resolve, units};
+use crate::{performance, ps, resolve, units};
 
 /// Maximum number of jobs with holds to list, and of nodes for each.
 const MAX_LISTED: usize = 5;
 
-/// Explain a task's placement, or why it is pending
+/// Explain a task's placement, why it is pending, or a job's size
 ///
-/// Lists the scouts' offers and the candidate nodes. For each candidate it shows the score from cached gossip (SCORE),
+/// For a job with several tasks, a target, a range or `sleep_after`, shows whether the target is met, the CPU that it
+/// needs, the usage of each task, and the latest changes of size and count with their reasons.
+///
+/// For a task, lists the scouts' offers and the candidate nodes. For each candidate it shows the score from cached gossip (SCORE),
 /// the score from the node's response if it was queried (LIVE), how many such tasks fit (FITS), the predicted
 /// performance with its source, and the reason for a refusal. For a finished task it also shows the actual run time.
 ///
@@ -32,7 +35,7 @@ const MAX_LISTED: usize = 5;
 /// items of named resources.
 #[derive(Args, Debug)]
 pub struct WhyArgs {
-    /// Task (JOB.INDEX), or a job with one task
+    /// Task (JOB.INDEX) or job
     task: String,
     /// Explain the placement at a past time, if it is still retained: 2h (ago), 08:30, 2026-12-20T08:30
     #[arg(long, value_name = "TIME", value_parser = crate::values::moment)]
@@ -56,22 +59,29 @@ pub(crate) async fn why(args: WhyArgs) -> Result<ExitCode, CliError> {
     let task = match resolve::job(&client, &args.task).await? {
         (job, Some(index)) => format!("{job}.{index}"),
         (job, None) => {
-            let job = client.job_summary(&job).await?;
-            if job.count > 1 {
-                return Err(CliError::Usage(format!(
-                    "job {0} has {1} tasks; specify one of {0}.0 to {0}.{2}",
-                    job.id,
-                    job.count,
-                    job.count - 1
-                )));
+            let job = client.job(&job).await?;
+            if job.summary.count > 1 || !performance::sizing(&job.spec).is_default() {
+                return whole_job(&client, &job, args.json).await;
             }
-            format!("{}.0", job.id)
+            format!("{}.0", job.summary.id)
         }
     };
     let why = client.why(&task).await?;
     // An older daemon has no allocations.
     let allocations = allocations(&client, &why).await.unwrap_or_default();
     show(&why, &allocations, args.json)
+}
+
+async fn whole_job(client: &Client, job: &JobDetail, json: bool) -> Result<ExitCode, CliError> {
+    let view = client.job_performance(&job.summary.id).await?;
+    if json {
+        output::json(&view)?;
+    } else {
+        let page = performance::why_page(job, &view, units::now_ms(), Style::of_stdout());
+        output::line(&page)?;
+        ps::silent(&view.silent);
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// The items of a task, or while it is pending, the holds for other jobs on the nodes that could run it.

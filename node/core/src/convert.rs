@@ -3,6 +3,7 @@
 pub mod classes;
 pub mod images;
 pub mod names;
+pub mod performance;
 pub mod presence;
 pub mod runs;
 pub mod sharing;

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_api::{ApiError, Change, ExecInput, ExecRequest, ItemStream, NodeRef, codes};
 use starling_net::{CallStream, Net};
-use starling_wire::{Epoch, JobId, JobSpec, NodeId, TaskId, codec};
+use starling_wire::{Epoch, JobId, JobSpec, NodeId, Sizing, TaskId, codec};
 use tokio::time::timeout;
 
 use crate::caller::Caller;
@@ -127,6 +127,12 @@ pub enum PeerRequest {
     Rebalance(Option<JobId>),
     /// Wakes an owned service, or keeps it awake: `()`. Since version 9, as are those below.
     Wake(JobId),
+    /// The node's measurements of a job: `PerformanceReport`.
+    Performance(JobId),
+    /// Changes a job's sizing settings at its acting owner: `()`.
+    Retarget(JobId, Box<Sizing>),
+    /// Releases a service's pinned count at its acting owner: `()`.
+    Unpin(JobId),
 }
 
 /// A request to a node that stores a volume's data.
@@ -188,6 +194,8 @@ impl PeerRequest {
             Self::Job { tasks: true, .. }
             | Self::Submit(_)
             | Self::Change { .. }
+            | Self::Retarget(..)
+            | Self::Unpin(_)
             | Self::Trigger(_)
             | Self::Volume(VolumeRequest::Use(_)) => LONG_RESPONSE_TIMEOUT,
             Self::Volume(VolumeRequest::Remove(_) | VolumeRequest::RemoveLeftovers(_)) => {
@@ -440,6 +448,10 @@ mod tests {
             PeerRequest::Projects,
             PeerRequest::Allocations,
             PeerRequest::Rebalance(Some(job)),
+            PeerRequest::Wake(job),
+            PeerRequest::Performance(job),
+            PeerRequest::Retarget(job, Box::default()),
+            PeerRequest::Unpin(job),
         ]
     }
 

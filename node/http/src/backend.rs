@@ -9,12 +9,12 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use starling_api::{
     AdoptVolume, AllocationsView, Answer, ApiError, ArchiveProgress, Changed, ClassView,
-    CopyVolume, Drain, Event, ExecInput, ExecOutput, ExecRequest, ExportVolume, FaultRequest,
-    FaultView, FaultsView, Health, ImageStatus, ImbalanceView, ImportVolume, InterferenceView,
-    JobDetail, JobState, JobSummary, LogChunk, NodeRef, NodeView, PartitionView, ProjectList,
-    PromoteVolume, ResidentsView, ResultsView, ServiceView, SetProject, Stopped, Submitted,
-    TaskLog, TaskRead, TokenView, TraefikView, Triggered, VolumeDetail, VolumeList, VolumeProgress,
-    VolumeView, WhyView, ambiguous, clipped, codes,
+    CopyVolume, Drain, EstimateView, Event, ExecInput, ExecOutput, ExecRequest, ExportVolume,
+    FaultRequest, FaultView, FaultsView, Health, ImageStatus, ImbalanceView, ImportVolume,
+    InterferenceView, JobDetail, JobState, JobSummary, LogChunk, NodeRef, NodeView, PartitionView,
+    PerformanceView, ProjectList, PromoteVolume, ResidentsView, ResultsView, ServiceView,
+    SetProject, Stopped, Submitted, TaskLog, TaskRead, TokenView, TraefikView, Triggered,
+    VolumeDetail, VolumeList, VolumeProgress, VolumeView, WhyView, ambiguous, clipped, codes,
 };
 use starling_content::Store;
 use starling_request::MAX_NAME;
@@ -235,6 +235,38 @@ pub trait Backend: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Answer<ImbalanceView>, ApiError>> + Send {
         drop(job);
         std::future::ready(Ok(Answer::complete(Vec::new())))
+    }
+
+    /// A job's target, usage and sizing decisions.
+    fn performance(
+        &self,
+        job: JobRef,
+    ) -> impl Future<Output = Result<PerformanceView, ApiError>> + Send {
+        std::future::ready(Err(ApiError::not_found("job", &job.to_string())))
+    }
+
+    /// Changes a job's sizing settings to those of `spec`, which must not differ otherwise.
+    fn retarget(
+        &self,
+        job: JobRef,
+        spec: JobSpec,
+    ) -> impl Future<Output = Result<Changed, ApiError>> + Send {
+        drop(spec);
+        std::future::ready(Err(ApiError::not_found("job", &job.to_string())))
+    }
+
+    /// Lets a service's target choose its count again.
+    fn unpin(&self, job: JobRef) -> impl Future<Output = Result<Changed, ApiError>> + Send {
+        std::future::ready(Err(ApiError::not_found("job", &job.to_string())))
+    }
+
+    /// Predicts the size and duration of a job's tasks.
+    fn estimate(
+        &self,
+        spec: JobSpec,
+    ) -> impl Future<Output = Result<EstimateView, ApiError>> + Send {
+        drop(spec);
+        std::future::ready(Ok(EstimateView::default()))
     }
 
     /// Lists the estimated slowdown for each pair of classes.

@@ -5,11 +5,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use starling_api::{
     AllocationsView, Answer, ApiError, ArchiveProgress, Change, Changed, ClassView, CopyVolume,
-    Drain, Event, ExecInput, ExecOutput, ExecRequest, ExportVolume, FaultRequest, FaultView,
-    FaultsView, Health, ImageStatus, ImbalanceView, ImportVolume, InterferenceView, ItemStream,
-    JobDetail, JobSummary, LogChunk, NodeRef, NodeView, PartitionView, ProjectList, ResidentsView,
-    ResultsView, ServiceView, SetProject, Stopped, Submitted, TaskLog, TokenView, TraefikView,
-    Triggered, VolumeDetail, VolumeList, VolumeProgress, VolumeView, WhyView,
+    Drain, EstimateView, Event, ExecInput, ExecOutput, ExecRequest, ExportVolume, FaultRequest,
+    FaultView, FaultsView, Health, ImageStatus, ImbalanceView, ImportVolume, InterferenceView,
+    ItemStream, JobDetail, JobSummary, LogChunk, NodeRef, NodeView, PartitionView, PerformanceView,
+    ProjectList, ResidentsView, ResultsView, ServiceView, SetProject, Stopped, Submitted, TaskLog,
+    TokenView, TraefikView, Triggered, VolumeDetail, VolumeList, VolumeProgress, VolumeView,
+    WhyView,
 };
 use starling_content::Store;
 use starling_spec::JobSpec;
@@ -47,6 +48,10 @@ erased_backend! {
     fn job_of_task(task: TaskRef) -> JobDetail;
     fn stop(target: StopTarget) -> Stopped;
     fn change(job: JobRef, change: Change) -> Changed;
+    fn performance(job: JobRef) -> PerformanceView;
+    fn retarget(job: JobRef, spec: JobSpec) -> Changed;
+    fn unpin(job: JobRef) -> Changed;
+    fn estimate(spec: JobSpec) -> EstimateView;
     fn trigger(job: JobRef) -> Triggered;
     fn image_status(job: JobRef) -> ImageStatus;
     fn exec(task: TaskRef, request: ExecRequest) -> ItemStream<ExecOutput>;

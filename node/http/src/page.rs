@@ -30,7 +30,7 @@ macro_rules! script {
     };
 }
 
-const PARTS: [Part; 18] = [
+const PARTS: [Part; 19] = [
     (
         "/",
         "text/html; charset=utf-8",
@@ -61,6 +61,7 @@ const PARTS: [Part; 18] = [
     script!("screen.js"),
     script!("services.js"),
     script!("sharing.js"),
+    script!("performance.js"),
 ];
 
 /// Whether `path` is one of the static files.

@@ -17,8 +17,8 @@ use crate::guard::{self, Secret};
 use crate::page;
 use crate::reply::Refusal;
 use crate::routes::{
-    classes, content, events, faults, jobs, node_wide, nodes, services, sharing, tasks, traefik,
-    volume_archives, volumes,
+    classes, content, events, faults, jobs, node_wide, nodes, performance, services, sharing,
+    tasks, traefik, volume_archives, volumes,
 };
 use crate::state::App;
 
@@ -68,6 +68,10 @@ fn collected() -> OpenApiRouter<App> {
         .routes(routes!(jobs::restart))
         .routes(routes!(jobs::roll_back))
         .routes(routes!(jobs::scale))
+        .routes(routes!(performance::show))
+        .routes(routes!(performance::retarget))
+        .routes(routes!(performance::unpin))
+        .routes(routes!(performance::estimate))
         .routes(routes!(jobs::trigger))
         .routes(routes!(jobs::image))
         .routes(routes!(jobs::logs))

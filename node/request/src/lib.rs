@@ -37,7 +37,7 @@ use crate::sizing::SizingFields;
 pub use project::{amount, project_settings};
 pub use schedule::fill_in_time_zone;
 pub use sharing::priority_view;
-pub use sizing::{cpu_range, memory_range, target_from_request};
+pub use sizing::{cpu_range, is_retarget, memory_range, target_from_request};
 
 /// Maximum length of a job name, in bytes.
 pub const MAX_NAME: usize = 128;

@@ -14,6 +14,7 @@ mod merge_jobs;
 mod metrics;
 mod node_service;
 mod partitions;
+mod performance;
 mod refusal;
 mod runs;
 mod serve;

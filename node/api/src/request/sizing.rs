@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use serde_json::json;
 use utoipa::ToSchema;
 use utoipa::openapi::RefOr;
-use utoipa::openapi::schema::{ObjectBuilder, OneOfBuilder, Schema, Type};
+use utoipa::openapi::schema::{ObjectBuilder, OneOfBuilder as OneOf, Schema, Type};
 
 use crate::quantity::AUTO;
 use crate::{ApiError, JobRequest, MetricRequest, Quantity, clipped};
@@ -103,7 +103,7 @@ impl utoipa::PartialSchema for TaskCount {
     fn schema() -> RefOr<Schema> {
         let number = ObjectBuilder::new().schema_type(Type::Integer);
         let range = ObjectBuilder::new().schema_type(Type::String);
-        OneOfBuilder::new()
+        OneOf::new()
             .item(number.minimum(Some(1)).maximum(Some(100_000)))
             .item(range.pattern(Some(r"^\d+\.\.\d+$")))
             .default(Some(json!(1)))
@@ -131,7 +131,7 @@ impl utoipa::PartialSchema for ExposedPort {
     fn schema() -> RefOr<Schema> {
         let number = ObjectBuilder::new().schema_type(Type::Integer);
         let auto = ObjectBuilder::new().schema_type(Type::String);
-        OneOfBuilder::new()
+        OneOf::new()
             .item(number.minimum(Some(0)).maximum(Some(u16::MAX)))
             .item(auto.enum_values(Some([AUTO])))
             .into()

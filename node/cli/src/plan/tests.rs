@@ -183,3 +183,50 @@ fn equivalent_values_are_not_a_change() {
     other.count = 2;
     assert_eq!(differences(&one, &other), ["count", "env"]);
 }
+
+#[test]
+fn a_changed_target_or_range_needs_no_restart() {
+    let job = |keys: &str| {
+        let text = format!("name = 'web'\nproject = 'shop'\nimage = 'x'\n{keys}");
+        DesiredJob::alone(toml::from_str(&text).expect("the job is valid"))
+    };
+    let service = "restart = 'always'\npublish = 'a.b=80'\ntarget.p95 = '200ms'\ncount = '2..8'";
+    let batch = "target.finish = '2h'\ncount = 2";
+    for (keys, from, to, expected) in [
+        (service, "'200ms'", "0.2\ncpu = 'auto'", "unchanged"),
+        (
+            service,
+            "200",
+            "150",
+            "target p95 200ms -> 150ms, no restart",
+        ),
+        (service, "2..8", "2..4", "count 2..8 -> 2..4, no restart"),
+        (
+            service,
+            "'2..8'",
+            "3\nsleep_after = '15m'",
+            "count 2..8 -> 3, sleep_after none -> 15m, no restart",
+        ),
+        (
+            service,
+            "8'",
+            "8'\ncpu = '0.1..4'",
+            "cpu auto -> 0.1..4, no restart",
+        ),
+        (service, "8'", "8'\ncpu = 1", "changed: cpu; rolling update"),
+        (
+            service,
+            "8'",
+            "4'\ninit = true",
+            "changed: count, init; rolling update",
+        ),
+        (batch, "2h", "90m", "target finish 2h -> 90m, no restart"),
+        (batch, "= 2", "= 3", "changed: count; stop and resubmit"),
+    ] {
+        let mut running = existing("1", &job(keys), JobState::Active);
+        (running.summary.count, running.summary.failed) = (5, 0);
+        let plan = Plan::of(&[job(&keys.replace(from, to))], &[], &[running], false);
+        let table = plan.table(PLAIN);
+        assert!(table.contains(&format!(" web  {expected}\n")), "{table}");
+    }
+}

@@ -143,7 +143,7 @@ shed       ruled out      -                          250ms     -     -          
 #[test]
 fn pages_about_jobs_and_tasks() {
     let job = samples::detail();
-    let page = inspect::job_page(&job, NOW, PLAIN);
+    let page = inspect::job_page(&job, None, NOW, PLAIN);
     for part in [
         "job         28t5cy4tqkff0\n",
         "tasks       4 (1 waiting, 1 running, 1 succeeded, 1 failed)\n",
@@ -159,29 +159,29 @@ fn pages_about_jobs_and_tasks() {
     let mut patient = job.clone();
     patient.spec.replace_after = Some("600000ms".into());
     patient.spec.reconcile = Some(ReconcilePolicy::Original);
-    let page = inspect::job_page(&patient, NOW, PLAIN);
+    let page = inspect::job_page(&patient, None, NOW, PLAIN);
     for part in [
         "reschedule  after 10m0s unreachable\n",
         "reconcile   keep the original\n",
     ] {
         assert!(page.contains(part), "{part}\n{page}");
     }
-    let page = inspect::task_page(&job, &job.tasks[1], None, NOW, PLAIN);
+    let page = inspect::task_page(&job, &job.tasks[1], None, None, NOW, PLAIN);
     let expected = "12.5 per second, 1200 units done; 2 invalid lines ignored\n";
     assert!(page.contains(expected), "{page}");
     let mut why = samples::why();
     let predicted = why.candidates[0].predicted.as_mut().unwrap();
-    let page = inspect::task_page(&job, &job.tasks[1], Some(predicted), NOW, PLAIN);
+    let page = inspect::task_page(&job, &job.tasks[1], Some(predicted), None, NOW, PLAIN);
     let expected =
         "predicted   speed 0.80 (neighbours), 1.25x (measured), harm 0.05, within 1.30x\n";
     assert!(page.contains(expected), "{page}");
     predicted.slowdown_from = Some(starling_api::OriginView::Prior);
-    let page = inspect::task_page(&job, &job.tasks[1], Some(predicted), NOW, PLAIN);
+    let page = inspect::task_page(&job, &job.tasks[1], Some(predicted), None, NOW, PLAIN);
     assert!(
         page.contains("1.25x (prior), harm 0.05, within 1.30x; prior: a built-in"),
         "{page}"
     );
-    let page = inspect::task_page(&job, &job.tasks[2], None, NOW, PLAIN);
+    let page = inspect::task_page(&job, &job.tasks[2], None, None, NOW, PLAIN);
     for part in [
         "exit code   7\n",
         "ran         2.5s\n",

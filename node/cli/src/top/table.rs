@@ -210,7 +210,7 @@ fn jobs(data: &Data) -> Vec<Row> {
             cells: vec![
                 Cell::text(&named(&job.project, &job.name, &job.id)),
                 Cell::text(&job.id),
-                Cell::text(&job.state.to_string()),
+                Cell::text(crate::ps::job_state(job)),
                 Cell::count(job.running + job.starting),
                 Cell::count(job.pending),
                 Cell::count(job.succeeded),
@@ -314,6 +314,7 @@ pub(super) fn event(event: &starling_api::Event) -> Row {
         EventKind::NodeDead
         | EventKind::TaskDisplaced
         | EventKind::TaskPreempted
+        | EventKind::TargetMissed
         | EventKind::PromiseBroken => Tone::Bad,
         EventKind::NodeSuspect | EventKind::TaskRetried | EventKind::TaskWaiting => Tone::Busy,
         EventKind::NodeAlive | EventKind::JobFinished => Tone::Good,

@@ -53,10 +53,15 @@ pub(super) fn pending(engine: &Engine, job: &Job, counts: Counts) -> u32 {
 
 /// The wait reason of a task that is beyond its job's current replica limit.
 pub(super) fn waits_for(engine: &Engine, job: &Job) -> Option<String> {
+    if job.is_asleep() {
+        return Some("a connection; the service is asleep".to_owned());
+    }
     let quota = engine.quota(job)?;
     let placed = job.counts.starting + job.counts.running;
+    let is_automatic = job.spec.sizing.count.is_some() && job.spec.sizing.pinned.is_none();
     (placed >= quota).then(|| match job.is_updating() {
         true => "its turn in the rolling update".to_owned(),
+        false if is_automatic => "more load; the target does not need this task".to_owned(),
         false => "a replica slot; an update or a scale-down has left none for this task".to_owned(),
     })
 }

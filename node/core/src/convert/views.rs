@@ -16,7 +16,7 @@ use starling_request::request_from_spec;
 use starling_wire::jobs::Progress;
 use starling_wire::{Health, JobId, JobSpec, NodeId};
 
-use super::{images, names, presence, runs, updates};
+use super::{images, names, performance, presence, runs, updates};
 use crate::clock::Dates;
 
 /// A node's ID, with its name if this node has its record.
@@ -162,6 +162,7 @@ pub fn summary(engine: &Engine, job: &Job, dates: Dates) -> JobSummary {
         schedule: schedule(engine, job),
         run_of: runs::run_of(&job.spec),
         update: updates::view(engine, job),
+        target: performance::target(engine, job, dates),
     }
 }
 
@@ -181,10 +182,11 @@ fn schedule(engine: &Engine, job: &Job) -> Option<ScheduleView> {
 
 /// The `count` of a request for the job as it is now. A service on each node does not specify its number of replicas.
 pub fn requested_count(job: &Job) -> u32 {
-    if job.spec.sharing.each_node {
-        job.spec.count
-    } else {
-        job.wanted()
+    match job.spec.sizing.count {
+        Some(range) => range.min,
+        None if job.spec.sharing.each_node => job.spec.count,
+        None if job.wanted() == 0 => job.awake_count(),
+        None => job.wanted(),
     }
 }
 
@@ -387,11 +389,11 @@ pub fn event(engine: &Engine, at_ms: u64, event: &engine::Event) -> Event {
             EventKind::RunMissed,
             format!("scheduled run skipped: {detail}"),
         ),
-        Kind::TargetMissed
-        | Kind::TargetMet
-        | Kind::JobScaled
-        | Kind::JobAsleep
-        | Kind::JobAwake => (EventKind::JobUpdated, detail.clone()),
+        Kind::TargetMissed => (EventKind::TargetMissed, format!("{job}{because}")),
+        Kind::TargetMet => (EventKind::TargetMet, format!("{job}{because}")),
+        Kind::JobScaled => (EventKind::JobScaled, format!("{job}{because}")),
+        Kind::JobAsleep => (EventKind::JobAsleep, format!("{job}{because}")),
+        Kind::JobAwake => (EventKind::JobAwake, format!("{job}{because}")),
         Kind::VolumeMoved => (EventKind::VolumeMoved, detail.clone()),
         Kind::VolumeCopyOverdue => (EventKind::VolumeCopyOverdue, detail.clone()),
         Kind::VolumeDataLost => (EventKind::VolumeDataLost, detail.clone()),

@@ -1,7 +1,8 @@
 // The cluster overview: problems, nodes with their tasks, and jobs.
 
 import { h, list, setStyle, setText } from "./dom.js";
-import { ago, bytes, colour, cores, count, jobLabel, label, share, span, time, times, updateState } from "./format.js";
+import { ago, bytes, colour, cores, count, jobLabel, jobState, label, share, span, time, times } from "./format.js";
+import { targetState } from "./performance.js";
 import { holds, resources } from "./sharing.js";
 import { store } from "./store.js";
 import { Timeline } from "./timeline.js";
@@ -40,6 +41,9 @@ export function problems() {
   }
   for (const job of open.filter((job) => job.failed > 0).slice(0, 5)) {
     add(`${count(job.failed, "task")} of ${jobLabel(job)} failed`, `#/job/${job.id}`);
+  }
+  for (const job of open.filter((job) => job.target?.state === "not-met").slice(0, 5)) {
+    add(`${jobLabel(job)}: ${targetState(job.target)}`, `#/job/${job.id}`);
   }
   return found;
 }
@@ -169,11 +173,11 @@ function updateRow(element, job) {
   const [name, state, tasks, restarts, at] = element.children;
   setText(name.lastChild, jobLabel(job));
   const next = job.state === "active" ? job.schedule?.next_at_ms[0] : undefined;
-  setText(state, next ? "scheduled" : updateState(job) ?? job.state);
+  setText(state, next ? "scheduled" : jobState(job));
   element.dataset.state = job.state;
   const parts = PARTS.filter(([part]) => job[part] > 0).map(([part, word]) => `${job[part]} ${word}`).join(", ");
   const last = job.schedule?.last_run?.result;
-  const text = next ? `${last ? `last run ${last}, ` : ""}next at ${time(next)}` : parts;
+  const text = next ? `${last ? `last run ${last}, ` : ""}next at ${time(next)}` : [parts, targetState(job.target)].filter(Boolean).join("; ");
   PARTS.forEach(([part], at) => setStyle(tasks.firstChild.children[at], { "flex-grow": job[part] }));
   tasks.firstChild.setAttribute("aria-label", text);
   setText(tasks.lastChild, text);

@@ -64,9 +64,10 @@ export function colour(id) {
   return `var(--job-${sum % 10})`;
 }
 
-/** Describes a job's rolling update, or returns undefined if there is none. */
-export function updateState(job) {
-  if (job.state !== "active") return undefined;
+/** The displayed state of a job, with the progress of a rolling update. */
+export function jobState(job) {
+  if (job.state !== "active") return job.state;
   const words = { "under-way": "updating", paused: "update paused" }[job.update?.state];
-  return words && `${words}, ${job.update.ready} of ${job.count} ready`;
+  if (words) return `${words}, ${job.update.ready} of ${job.count} ready`;
+  return job.target?.state === "asleep" ? "asleep" : job.state;
 }

@@ -2,7 +2,8 @@
 
 import { get, post } from "./api.js";
 import { confirm, fill, h, list, setText } from "./dom.js";
-import { ago, bytes, cores, count, jobLabel, label, span, times, updateState } from "./format.js";
+import { ago, bytes, cores, count, jobLabel, jobState, label, span, times } from "./format.js";
+import { Performance, performanceFacts } from "./performance.js";
 import { sharingFacts } from "./sharing.js";
 import { store } from "./store.js";
 
@@ -33,6 +34,7 @@ export class Job {
     this.listed = LISTED;
     this.title = h("h1", {}, id);
     this.facts = h("dl");
+    this.performance = new Performance();
     this.only = h("select", { "aria-label": "Filter tasks by state", onchange: () => this.update() },
       ["all", "pending", "starting", "running", "succeeded", "failed", "stopped"].map((state) => h("option", {}, state)));
     this.rows = h("tbody");
@@ -41,7 +43,7 @@ export class Job {
     this.stopping = h("button", { type: "button", class: "danger", onclick: () => this.ask() }, "Stop");
     this.problem = h("p", { role: "alert", class: "bad" });
     this.element = h("div", {},
-      h("div", { class: "bar" }, this.title, this.undoing, this.stopping), this.problem, this.facts,
+      h("div", { class: "bar" }, this.title, this.undoing, this.stopping), this.problem, this.facts, this.performance.element,
       h("div", { class: "bar" }, h("h2", {}, "Tasks"), this.only),
       h("div", { class: "scroll" }, h("table", {},
         h("thead", {}, h("tr", {}, ["Task", "State", "Node", "Duration", "Attempts", ""].map((name) => h("th", { scope: "col" }, name)))),
@@ -55,6 +57,9 @@ export class Job {
     try {
       this.job = await get(`/v1/jobs/${encodeURIComponent(this.id)}`);
       setText(this.problem, "");
+      this.update();
+      const isMeasured = this.job.running > 0 || this.job.target;
+      this.measured = isMeasured ? await get(`/v1/jobs/${this.job.id}/performance`) : undefined;
     } catch (error) {
       setText(this.problem, error.message);
     }
@@ -89,12 +94,13 @@ export class Job {
     const { spec } = job;
     const command = spec.image ? [spec.image, ...(spec.command ?? [])] : spec.command ?? [];
     const facts = [
-      ["State", updateState(job) ?? job.state], ["ID", job.id], ["Command", command.join(" ")],
-      ...sharingFacts(spec),
+      ["State", jobState(job)], ["ID", job.id], ["Command", command.join(" ")],
+      ...performanceFacts(this.measured), ...sharingFacts(spec),
       ["Submitted", ago(job.submitted_at_ms)],
       ["Owners", job.owners.map(label).join(", ")],
     ];
     fill(this.facts, facts.filter(([, value]) => value).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+    this.performance.update(this.measured);
     const here = running();
     const wanted = job.tasks.filter((task) => this.only.value === "all" || task.state === this.only.value);
     const shown = wanted.slice(0, this.listed);

@@ -54,6 +54,7 @@ function updateRow(element, service) {
   list(published, service.publish ?? [], (it) => it,
     (it) => h("div", {}, h("a", { href: `http://${it}`, target: "_blank", rel: "noopener" }, it)));
   const shown = service.endpoints.slice(0, LISTED);
+  ready.classList.toggle("asleep", !shown.length);
   list(ready, shown, (task) => task.task, () => h("div", {}, h("a"), h("span")), (line, task) => {
     const index = task.task.split(".").pop();
     line.firstChild.setAttribute("href", `#/task/${task.task}`);

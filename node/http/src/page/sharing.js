@@ -16,10 +16,18 @@ function amounts(all) {
   return Object.entries(all).map(text).join(", ");
 }
 
-/** Formats the CPU and memory of a job request, given as `500m` and in bytes. */
+/** Formats the CPU and memory of a job request, given as `500m` and in bytes, as ranges of those, or as `auto`. */
 function cpuAndMemory({ cpu, memory }) {
-  return amounts({ ...(cpu && { cpu: parseInt(cpu, 10) }), ...(memory && { memory: Number(memory) }) });
+  const text = ([name, value]) => {
+    if (value === "auto") return `automatic ${name}`;
+    const [least, most] = value.split("..").map((end) => end && amounts({ [name]: parseInt(end, 10) }));
+    return most ? `${least} to ${most}` : most === "" ? `at least ${least}` : least;
+  };
+  return Object.entries({ cpu, memory }).filter(([, value]) => value).map(text).join(", ");
 }
+
+/** The limit in a job's `cpu` or `memory`, which is the end of a range. */
+const limit = (value) => value !== "auto" && value?.split("..").at(-1);
 
 /** The facts by which a job shares the cluster. */
 export function sharingFacts(spec) {
@@ -32,7 +40,7 @@ export function sharingFacts(spec) {
     ["Priority", spec.priority ?? (spec.restart === "always" ? "service" : "batch")],
     ["Gang", spec.gang && "all tasks start together"],
     ["Reserved per task", [cpuAndMemory({ cpu: spec.cpu ?? "100m", memory: spec.memory, ...spec.request }), ...named].join(", ")],
-    ["Limits", cpuAndMemory(spec)],
+    ["Limits", cpuAndMemory({ cpu: limit(spec.cpu), memory: limit(spec.memory) })],
     ["Placement", placement.filter(Boolean).join(", ")],
   ];
 }

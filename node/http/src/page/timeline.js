@@ -8,9 +8,9 @@ const SPANS = [[5, "5 minutes"], [15, "15 minutes"], [60, "1 hour"], [24 * 60, "
 /** Per-task events, which are hidden unless requested. */
 const TASK_EVENTS = new Set(["task-placed", "task-started", "task-ended", "task-waiting", "transfer"]);
 const TONES = {
-  "node-dead": "bad", "task-displaced": "bad", "promise-broken": "bad", "peer-refused": "bad",
+  "node-dead": "bad", "task-displaced": "bad", "promise-broken": "bad", "peer-refused": "bad", "target-missed": "bad",
   "node-suspect": "busy", "task-retried": "busy", "task-preempted": "busy", "task-reconciled": "busy", draining: "busy", missed: "busy",
-  "node-alive": "good", "node-joined": "good", "job-finished": "good", "promise-kept": "good",
+  "node-alive": "good", "node-joined": "good", "job-finished": "good", "promise-kept": "good", "target-met": "good",
 };
 const WIDTH = 1000;
 const LANE = 16;

@@ -12,6 +12,7 @@ pub(crate) mod faults;
 pub(crate) mod jobs;
 pub(crate) mod node_wide;
 pub(crate) mod nodes;
+pub(crate) mod performance;
 pub(crate) mod services;
 pub(crate) mod sharing;
 pub(crate) mod tasks;

@@ -7,11 +7,12 @@ use futures::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
 use starling_api::{
     AllocationsView, Answer, ApiError, ArchiveProgress, Change, Changed, ClassView, CopyVolume,
-    Drain, Event, ExecInput, ExecOutput, ExecRequest, ExportVolume, FaultRequest, FaultView,
-    FaultsView, Health, ImageStatus, ImbalanceView, ImportVolume, InterferenceView, ItemStream,
-    JobDetail, JobSummary, LogChunk, NodeRef, NodeView, PartitionView, ProjectList, ResidentsView,
-    ResultsView, ServiceView, SetProject, Stopped, Submitted, TaskLog, TokenView, TraefikView,
-    Triggered, VolumeDetail, VolumeList, VolumeProgress, VolumeView, WhyView, choose_node, codes,
+    Drain, EstimateView, Event, ExecInput, ExecOutput, ExecRequest, ExportVolume, FaultRequest,
+    FaultView, FaultsView, Health, ImageStatus, ImbalanceView, ImportVolume, InterferenceView,
+    ItemStream, JobDetail, JobSummary, LogChunk, NodeRef, NodeView, PartitionView, PerformanceView,
+    ProjectList, ResidentsView, ResultsView, ServiceView, SetProject, Stopped, Submitted, TaskLog,
+    TokenView, TraefikView, Triggered, VolumeDetail, VolumeList, VolumeProgress, VolumeView,
+    WhyView, choose_node, codes,
 };
 use starling_content::Store;
 use starling_core::convert::{classes, runs, views, volumes};
@@ -228,6 +229,22 @@ impl Backend for Cluster {
 
     async fn change(&self, job: JobRef, change: Change) -> Result<Changed, ApiError> {
         self.change_job(&job, change).await
+    }
+
+    async fn performance(&self, job: JobRef) -> Result<PerformanceView, ApiError> {
+        self.job_performance(&job).await
+    }
+
+    async fn retarget(&self, job: JobRef, spec: JobSpec) -> Result<Changed, ApiError> {
+        self.retarget_job(&job, spec).await
+    }
+
+    async fn unpin(&self, job: JobRef) -> Result<Changed, ApiError> {
+        self.unpin_job(&job).await
+    }
+
+    async fn estimate(&self, spec: JobSpec) -> Result<EstimateView, ApiError> {
+        self.estimate_job(spec).await
     }
 
     async fn trigger(&self, job: JobRef) -> Result<Triggered, ApiError> {

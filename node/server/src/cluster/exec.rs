@@ -34,7 +34,7 @@ const QUEUE: usize = 64;
 /// The open exec sessions on this node.
 #[derive(Clone, Debug)]
 pub struct Sessions {
-    executors: Executors,
+    pub(super) executors: Executors,
     /// Whether exec is enabled.
     allows: bool,
     open: Arc<Mutex<BTreeMap<u64, mpsc::Sender<Typed>>>>,

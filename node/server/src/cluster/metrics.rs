@@ -4,6 +4,7 @@
 mod ingress;
 mod services;
 mod sharing;
+mod targets;
 mod volumes;
 mod work;
 
@@ -37,6 +38,7 @@ pub(super) fn text(
     cluster(&mut page, engine);
     volumes::volumes(&mut page, engine);
     sharing::sharing(&mut page, engine);
+    targets::targets(&mut page, engine);
     gossip(&mut page, engine);
     observations(&mut page, engine);
     network(&mut page, net);

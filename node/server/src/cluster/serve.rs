@@ -10,7 +10,7 @@ use starling_api::{
 use starling_core::convert::why::why;
 use starling_core::convert::{sharing, views};
 use starling_core::peer::{PeerRequest, VolumeRequest};
-use starling_engine::sizing::SizingCommand;
+use starling_engine::sizing::SizingCommand::{Retarget, Unpin, Wake};
 use starling_engine::{Command, Engine, Job, Reply, Target};
 use starling_http::JobRef;
 use starling_net::{CallReply, IncomingCall};
@@ -134,9 +134,11 @@ async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
         PeerRequest::Projects => respond(reply, &local.read(sharing::projects).await).await,
         PeerRequest::Allocations => respond(reply, &local.read(sharing::allocations).await).await,
         PeerRequest::Rebalance(job) => respond(reply, &local.rebalance(job).await).await,
-        PeerRequest::Wake(job) => {
-            let woken = local.command(Command::Sizing(SizingCommand::Wake(job)));
-            respond(reply, &woken.await.map(drop)).await;
+        PeerRequest::Performance(job) => respond(reply, &local.performance(job).await).await,
+        PeerRequest::Wake(job) => respond(reply, &local.sizing(Wake(job)).await).await,
+        PeerRequest::Unpin(job) => respond(reply, &local.sizing(Unpin(job)).await).await,
+        PeerRequest::Retarget(job, sizing) => {
+            respond(reply, &local.sizing(Retarget(job, sizing)).await).await;
         }
         PeerRequest::Leave => respond(reply, &local.leave().await).await,
         PeerRequest::MakeFaults(parts) => respond(reply, &local.faults.accept(parts)).await,

@@ -27,16 +27,20 @@ impl Cluster {
         };
         let names = self.local.read(name).await?;
         let mut services: BTreeMap<(String, String), ServiceView> = BTreeMap::new();
-        for located in ready {
+        let ready = ready.into_iter().map(|located| {
             let connections = directory.open_to(located.endpoint.key());
             let view = EndpointView {
                 task: located.endpoint.task.to_string(),
                 node: names.get(&located.node).cloned().unwrap_or_default(),
-                ports: located.endpoint.ports,
-                udp: located.endpoint.udp,
+                ports: located.endpoint.ports.clone(),
+                udp: located.endpoint.udp.clone(),
                 connections: connections.try_into().unwrap_or(u64::MAX),
             };
-            let (project, name) = (located.endpoint.project, located.endpoint.name);
+            (located.endpoint, Some(view))
+        });
+        let asleep = directory.sleepers(|sleeper| sleeper.is_asleep).into_iter();
+        for (endpoint, view) in ready.chain(asleep.map(|sleeper| (sleeper.endpoint, None))) {
+            let (project, name) = (endpoint.project, endpoint.name);
             let service = services.entry((project.clone(), name.clone()));
             let service = service.or_insert_with(|| ServiceView {
                 name,
@@ -44,13 +48,13 @@ impl Cluster {
                 publish: Vec::new(),
                 endpoints: Vec::new(),
             });
-            for Publish { host, path, .. } in located.endpoint.publish {
+            for Publish { host, path, .. } in endpoint.publish {
                 let name = host + &path;
                 if !service.publish.contains(&name) {
                     service.publish.push(name);
                 }
             }
-            service.endpoints.push(view);
+            service.endpoints.extend(view);
         }
         Ok(Answer {
             items: services.into_values().collect(),

@@ -20,13 +20,11 @@ use super::{Cluster, Owner};
 /// The first protocol version with projects, holds and rebalancing.
 const FIRST_PROTOCOL: u32 = 8;
 
-/// The members that run an older version.
-fn outdated(engine: &Engine) -> Vec<NodeRef> {
+/// The members whose protocol version is below `protocol`.
+fn outdated(engine: &Engine, protocol: u32) -> Vec<NodeRef> {
     let members = engine.gossip().members().filter(|member| {
         member.state != MemberState::Left
-            && member
-                .fixed
-                .is_some_and(|fixed| fixed.protocol < FIRST_PROTOCOL)
+            && member.fixed.is_some_and(|fixed| fixed.protocol < protocol)
     });
     members
         .map(|member| views::node_ref(engine, &member.node))
@@ -77,13 +75,15 @@ impl NodeService {
 }
 
 impl Cluster {
-    /// Sends a request to the other members. Older ones do not understand it, and are not reported as silent.
-    async fn ask_upgraded<T: DeserializeOwned>(
+    /// Sends a request to the other members. Those below version `protocol` do not understand it, and are not reported
+    /// as silent.
+    pub(super) async fn ask_upgraded<T: DeserializeOwned>(
         &self,
         request: &PeerRequest,
+        protocol: u32,
     ) -> Result<Answer<T>, ApiError> {
         let (answers, mut silent) = self.ask_all::<T>(request).await?;
-        let outdated = self.local.read(outdated).await?;
+        let outdated = self.local.read(move |it| outdated(it, protocol)).await?;
         silent.retain(|node| !outdated.contains(node));
         let items = answers.into_iter().map(|(_, answer)| answer).collect();
         Ok(Answer { items, silent })
@@ -91,7 +91,7 @@ impl Cluster {
 
     pub(super) async fn list_projects(&self) -> Result<ProjectList, ApiError> {
         let remote = self
-            .ask_upgraded::<Vec<ProjectView>>(&PeerRequest::Projects)
+            .ask_upgraded::<Vec<ProjectView>>(&PeerRequest::Projects, FIRST_PROTOCOL)
             .await?;
         let list = move |engine: &Engine| {
             let reports = sharing::projects(engine)
@@ -99,7 +99,7 @@ impl Cluster {
                 .chain(remote.items.into_iter().flatten());
             let mut list = ProjectList::default();
             list.items = sharing::merge_projects(reports, &sharing::capacity(engine));
-            (list.silent, list.outdated) = (remote.silent, outdated(engine));
+            (list.silent, list.outdated) = (remote.silent, outdated(engine, FIRST_PROTOCOL));
             list
         };
         self.local.read(list).await
@@ -138,7 +138,9 @@ impl Cluster {
     }
 
     pub(super) async fn list_allocations(&self) -> Result<Answer<AllocationsView>, ApiError> {
-        let mut all = self.ask_upgraded(&PeerRequest::Allocations).await?;
+        let mut all = self
+            .ask_upgraded(&PeerRequest::Allocations, FIRST_PROTOCOL)
+            .await?;
         all.items.push(self.local.read(sharing::allocations).await?);
         all.items
             .retain(|there| !there.holds.is_empty() || !there.items.is_empty());
@@ -161,7 +163,7 @@ impl Cluster {
         }
         let mut items = self.local.rebalance(None).await?;
         let remote = self
-            .ask_upgraded::<Vec<ImbalanceView>>(&PeerRequest::Rebalance(None))
+            .ask_upgraded::<Vec<ImbalanceView>>(&PeerRequest::Rebalance(None), FIRST_PROTOCOL)
             .await?;
         items.extend(remote.items.into_iter().flatten());
         items.sort_by(|a, b| (&a.name, &a.job).cmp(&(&b.name, &b.job)));

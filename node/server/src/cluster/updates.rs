@@ -75,14 +75,22 @@ impl NodeService {
                 self.spec_before(job).await?
             }
         };
-        let wanted = move |engine: &Engine| engine.job(job).map(views::requested_count);
-        let count = self.read(wanted).await?.unwrap_or(spec.count);
+        let fixed = move |engine: &Engine| {
+            let fixed = engine.job(job).filter(|it| it.spec.sizing.count.is_none());
+            fixed.map(views::requested_count)
+        };
+        // In a range, the engine carries the count over.
+        let fixed = self.read(fixed).await?;
+        let fixed = fixed.filter(|_| spec.sizing.count.is_none());
+        let (count, sizing) = (fixed.unwrap_or(spec.count), spec.sizing.specified());
+        let is_same = count == spec.count && sizing == spec.sizing;
         let spec = JobSpec {
             replaces: Some(job),
             key: String::new(),
             // The original encoding, with fields of newer versions, also contains the count.
-            original: spec.original.filter(|_| count == spec.count),
+            original: spec.original.filter(|_| is_same),
             count,
+            sizing,
             ..spec
         };
         let submitted = self.submit(spec).await?;
@@ -162,10 +170,19 @@ impl Cluster {
                 }
             }
         }
+        self.change_at(job, &owner, change).await
+    }
+
+    pub(super) async fn change_at(
+        &self,
+        job: JobId,
+        owner: &Owner,
+        change: Change,
+    ) -> Result<Changed, ApiError> {
         match owner {
             Owner::Local => self.local.change(job, change).await,
             Owner::Remote(node) => {
-                peer::ask(&self.net, node, &PeerRequest::Change { job, change }).await
+                peer::ask(&self.net, *node, &PeerRequest::Change { job, change }).await
             }
         }
     }

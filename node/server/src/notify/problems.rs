@@ -13,7 +13,7 @@ const RETRY_PERIOD: Duration = Duration::from_secs(600);
 /// A disk is nearly full below the first free fraction, and recovers at the second.
 const LOW: f64 = 0.05;
 const ENOUGH: f64 = 0.08;
-/// Maximum number of jobs whose retries are counted. The oldest entry is evicted.
+/// Maximum number of jobs whose retries are counted, and whose missed targets are remembered.
 const MAX_JOBS: usize = 1_000;
 
 /// A notification for users.
@@ -50,6 +50,8 @@ pub(super) struct Problems {
     /// Keyed by node ID and kind of problem.
     nodes: BTreeMap<(String, &'static str), Problem>,
     tries: BTreeMap<String, Retries>,
+    /// The topic keys of missed targets, each with whether this node sent the notification.
+    targets: BTreeMap<String, bool>,
     /// Notifications from events, returned by the next poll.
     news: Vec<Notification>,
 }
@@ -60,6 +62,7 @@ impl Problems {
             delay,
             nodes: BTreeMap::new(),
             tries: BTreeMap::new(),
+            targets: BTreeMap::new(),
             news: Vec::new(),
         }
     }
@@ -83,8 +86,10 @@ impl Problems {
         }
         let Some(job) = &event.job else { return };
         match event.kind {
+            EventKind::TargetMissed | EventKind::TargetMet => self.observe_target(job, event),
             EventKind::JobFinished => {
                 self.tries.remove(job);
+                self.targets.remove(&about(job, "target"));
                 if failed > 0 {
                     self.news.push(Notification {
                         about: format!("end {job}"),
@@ -129,8 +134,33 @@ impl Problems {
         }
     }
 
+    /// Reports a missed target once, also if a new acting owner repeats the event, and then its recovery.
+    fn observe_target(&mut self, job: &str, event: &Event) {
+        let (about, is_resolved) = (about(job, "target"), event.kind == EventKind::TargetMet);
+        let is_due = if is_resolved {
+            self.news.retain(|it| it.is_resolved || it.about != about);
+            self.targets.remove(&about) == Some(true)
+        } else if self.targets.contains_key(&about) {
+            false
+        } else {
+            if self.targets.len() >= MAX_JOBS {
+                self.targets.pop_first();
+            }
+            self.targets.insert(about.clone(), false);
+            true
+        };
+        self.news.extend(is_due.then(|| Notification {
+            about,
+            text: event.message.clone(),
+            is_resolved,
+        }));
+    }
+
     /// Records that this node sends the notification.
     pub(super) fn sent(&mut self, notification: &Notification) {
+        if let Some(sent) = self.targets.get_mut(&notification.about) {
+            *sent |= !notification.is_resolved;
+        }
         let mut problems = self.nodes.iter_mut();
         let known = problems.find(|((node, what), _)| notification.about == about(node, what));
         if let Some((_, problem)) = known {
@@ -229,9 +259,9 @@ impl Problems {
     }
 }
 
-/// The topic key of a node's problem.
-fn about(node: &str, what: &str) -> String {
-    format!("{what} {node}")
+/// The topic key of a problem of a node or a job.
+fn about(id: &str, what: &str) -> String {
+    format!("{what} {id}")
 }
 
 #[cfg(test)]
@@ -309,6 +339,25 @@ mod tests {
         assert!(problems.poll(&[node.clone()], at(115)).is_empty());
         node.free.disk = node.capacity.disk / 2;
         assert_eq!(problems.poll(&[node], at(120)).len(), 1);
+    }
+
+    #[test]
+    fn a_missed_target_and_its_recovery_are_reported_once_and_sleep_never() {
+        use EventKind::{JobAsleep, JobAwake, JobScaled, TargetMet, TargetMissed};
+        let mut problems = Sender(Problems::new(DELAY));
+        let mut observe = |kinds: &[EventKind]| {
+            for kind in kinds {
+                problems.0.observe(&samples::event(1, *kind), 0);
+            }
+            let reported = problems.poll(&[], Instant::now());
+            Vec::from_iter(reported.iter().map(|it| it.is_resolved))
+        };
+        assert!(observe(&[JobScaled, JobAsleep, JobAwake, TargetMet]).is_empty());
+        assert_eq!(observe(&[TargetMissed]), [false]);
+        assert!(observe(&[TargetMissed]).is_empty());
+        assert_eq!(observe(&[TargetMet, TargetMet]), [true]);
+        assert!(observe(&[TargetMissed, TargetMet]).is_empty());
+        assert_eq!(observe(&[TargetMissed]), [false]);
     }
 
     #[test]

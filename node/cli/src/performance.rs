@@ -1,0 +1,343 @@
+//! Formats performance targets, usage and sizing decisions.
+
+use starling_api::{
+    EstimateView, JobDetail, JobRequest, JobSummary, NeedView, PerformanceView, SizeView,
+    TargetKind, TargetState, TargetView, TaskState, TaskUsageView,
+};
+use starling_request::spec_from_request;
+use starling_spec::sizing::{AUTO_CPU, AUTO_MEMORY, Bounds};
+use starling_spec::{PerformanceTarget, Sizing};
+
+use crate::output::{self, Page, Style, Tone};
+use crate::table::Rows;
+use crate::{inspect, ps, units};
+
+/// Maximum number of tasks and of decisions to list.
+const MAX_LISTED: usize = 20;
+
+/// A job's sizing settings.
+pub(crate) fn sizing(job: &JobRequest) -> Sizing {
+    let spec = spec_from_request(job.clone());
+    spec.map(|spec| spec.sizing).unwrap_or_default()
+}
+
+/// The state of a job's target, if it has a target or `sleep_after`.
+pub(crate) fn state(job: &JobSummary) -> Option<TargetState> {
+    job.target.as_ref().map(|target| target.state)
+}
+
+/// Formats a duration without rounding, in the largest unit that divides it.
+fn exact(millis: u64) -> String {
+    let units = [(3_600_000, "h"), (60_000, "m"), (1_000, "s")].into_iter();
+    let mut units = units.filter(|(size, _)| millis.is_multiple_of(*size));
+    let (size, unit) = units.next().unwrap_or((1, "ms"));
+    format!("{}{unit}", millis / size)
+}
+
+/// Formats a number with two or three significant digits.
+fn number(value: f64) -> String {
+    let decimals = [10.0, 1.0, 0.1].iter().filter(|it| value < **it).count();
+    let text = format!("{value:.decimals$}");
+    match decimals {
+        0 => text,
+        _ => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
+    }
+}
+
+fn latency(millis: f64) -> String {
+    match millis < 1e3 {
+        true => format!("{}ms", number(millis)),
+        false => format!("{}s", number(millis / 1e3)),
+    }
+}
+
+fn range<T: Copy + PartialEq>(range: Bounds<T>, auto: Bounds<T>, end: fn(T) -> String) -> String {
+    let max = range.max.map(end).unwrap_or_default();
+    match range == auto {
+        true => "auto".to_owned(),
+        false => format!("{}..{max}", end(range.min)),
+    }
+}
+
+/// The settings that can change without a restart, by key. A value is empty if it is not set.
+#[allow(clippy::cast_precision_loss)]
+pub(crate) fn settings(job: &JobRequest) -> [(&'static str, String); 6] {
+    let sizing = sizing(job);
+    let target = sizing.target.map(|target| match target {
+        PerformanceTarget::P95(micros) => format!("p95 {}", exact(micros / 1_000)),
+        PerformanceTarget::Rate(rate) => format!("rate {}/s", rate as f64 / 1e3),
+        PerformanceTarget::Finish(millis) => format!("finish {}", exact(millis)),
+        _ => "unknown".to_owned(),
+    });
+    let end = job.max_count.map(|max| format!("..{max}"));
+    let count = format!("{}{}", job.count, end.unwrap_or_default());
+    let cores = |millis| (f64::from(millis) / 1e3).to_string();
+    let cpu = sizing.cpu.map(|cpu| range::<u32>(cpu, AUTO_CPU, cores));
+    let memory = sizing.memory.map(|it| range(it, AUTO_MEMORY, units::bytes));
+    let total = job.progress_total.map(|total| total.to_string());
+    [
+        ("target", target),
+        ("count", Some(count)),
+        ("cpu", cpu),
+        ("memory", memory),
+        ("sleep_after", sizing.sleep_after_ms.map(exact)),
+        ("progress.total", total),
+    ]
+    .map(|(key, value)| (key, value.unwrap_or_default()))
+}
+
+/// Describes changed settings: `target p95 200ms -> 150ms, count 2..8 -> 2..4`.
+pub(crate) fn changes(before: &JobRequest, after: &JobRequest) -> String {
+    let pairs = settings(before).into_iter().zip(settings(after));
+    let changed = pairs.filter(|(old, new)| old != new);
+    let changed = changed.map(|((key, old), (_, new))| {
+        let kind = old.find(' ').map_or("", |space| &old[..=space]);
+        let [old, new] = [&old[..], new.strip_prefix(kind).unwrap_or(&new)]
+            .map(|value| if value.is_empty() { "none" } else { value });
+        format!("{key} {old} -> {new}")
+    });
+    changed.collect::<Vec<_>>().join(", ")
+}
+
+/// Describes an estimate: `about 3 cores on attic, 1h10m..1h50m (4 earlier runs)`.
+pub(crate) fn estimate(estimate: &EstimateView) -> String {
+    let Some(size) = estimate.size else {
+        return "no earlier runs to predict its size".to_owned();
+    };
+    let tasks = estimate.tasks.filter(|tasks| *tasks > 1);
+    let tasks = tasks.map_or_else(String::new, |tasks| format!("{tasks} tasks of "));
+    let mut text = format!("{tasks}about {}", cores(size.cpu_millis));
+    if size.memory > 0 {
+        text += &format!(" and {}", units::bytes(size.memory));
+    }
+    if let Some(node) = &estimate.node {
+        text += &format!(" on {}", output::plain(node.label()));
+    }
+    if let Some((shortest, longest)) = estimate.shortest_ms.zip(estimate.longest_ms) {
+        text += &format!(", {}..{}", units::span(shortest), units::span(longest));
+    }
+    let runs = output::count(estimate.runs.into(), "earlier run");
+    format!("{text} ({runs})")
+}
+
+fn cores(millis: u32) -> String {
+    match millis {
+        1_000 => "1 core".to_owned(),
+        _ => format!("{} cores", units::cores(millis)),
+    }
+}
+
+/// Summarizes a target: `p95 143ms of 200ms, met`.
+pub(crate) fn summary(target: &TargetView, now_ms: u64) -> String {
+    let of = |format: fn(f64) -> String| {
+        let values = [target.measured, target.value].into_iter().flatten();
+        values.map(format).collect::<Vec<_>>().join(" of ")
+    };
+    let mut text = match target.kind {
+        None => return String::new(),
+        Some(TargetKind::P95) => format!("p95 {}, ", of(latency)),
+        Some(TargetKind::Rate) => format!("rate {}/s, ", of(number)),
+        Some(_) => String::new(),
+    };
+    if let Some(at) = target.ends_at_ms {
+        let verb = if target.measured.is_some() {
+            "ends"
+        } else {
+            "ended"
+        };
+        text += &format!("{verb} {}, ", units::time_of_day(at, now_ms));
+    }
+    if let Some(at) = target.due_at_ms {
+        text += &format!("due {}, ", units::time_of_day(at, now_ms));
+    }
+    text += &target.state.to_string();
+    if let Some(reason) = &target.reason {
+        text += &format!(": {reason}");
+    }
+    if let Some(count) = target.pinned {
+        text += &format!("; count pinned at {count}");
+    }
+    text
+}
+
+fn need(need: &NeedView, kind: Option<TargetKind>) -> String {
+    let unit = match kind {
+        Some(TargetKind::P95) => "requests",
+        _ => "units",
+    };
+    let [cores, rate, margin] = [need.cores, need.per_second, need.margin].map(number);
+    let cost = latency(need.cost_ms);
+    let limit = need.task_limit.map(number);
+    let limit = limit.map(|limit| format!("; one task can use {limit}"));
+    let limit = limit.unwrap_or_default();
+    format!("{cores} cores = {rate} {unit}/s x {cost} + margin {margin}{limit}")
+}
+
+/// Adds the usage of `tasks` and the size that suffices for each.
+pub(crate) fn usage_facts(page: &mut Page, tasks: &[TaskUsageView], suggested: Option<SizeView>) {
+    let sum = |of: fn(&TaskUsageView) -> SizeView| {
+        let cpu = tasks.iter().map(|task| of(task).cpu_millis);
+        let memory = tasks.iter().map(|task| of(task).memory);
+        let memory = Some(memory.fold(0, u64::saturating_add)).filter(|bytes| *bytes > 0);
+        let memory = memory.map(|bytes| format!(", {}", units::bytes(bytes)));
+        cores(cpu.fold(0, u32::saturating_add)) + &memory.unwrap_or_default()
+    };
+    if !tasks.is_empty() {
+        page.fact("reserved", &sum(|task| task.reserved))
+            .fact("used", &sum(|task| task.used));
+    }
+    if let Some(size) = suggested {
+        // Both are rounded up and can be copied into a job file.
+        let cpu = units::cores(size.cpu_millis.div_ceil(10).saturating_mul(10));
+        let memory = size.memory.div_ceil(1 << 20);
+        let request = format!("request = {{ cpu = {cpu}, memory = \"{memory}MiB\" }}");
+        page.fact("suggested", &request);
+    }
+}
+
+/// Adds a job's target, requests and usage.
+pub(crate) fn facts(page: &mut Page, view: &PerformanceView, now_ms: u64) {
+    let target = view.target.clone().unwrap_or_default();
+    page.fact("target", &summary(&target, now_ms))
+        .fact("remedy", target.remedy.as_deref().unwrap_or_default());
+    if view.minutes_measured > 0 {
+        let measured = output::count(view.minutes_measured.into(), "measured minute");
+        page.fact("met", &format!("in {} of {measured}", view.minutes_met));
+    }
+    if let Some(calculation) = &view.need {
+        page.fact("need", &need(calculation, target.kind));
+    }
+    if let Some(requests) = view.requests {
+        let [median, p95] = [requests.p50_ms, requests.p95_ms].map(latency);
+        let rate = number(requests.per_second);
+        page.fact("requests", &format!("{rate}/s, median {median}, p95 {p95}"));
+    }
+    usage_facts(page, &view.tasks, view.suggested);
+}
+
+/// Adds a table of the running tasks with their sizes.
+pub(crate) fn usage_table(page: &mut Page, view: &PerformanceView, style: Style) {
+    let mut heads = vec![
+        "TASK",
+        "NODE",
+        ">CPU USED",
+        ">RESERVED",
+        ">MEMORY USED",
+        ">RESERVED",
+    ];
+    if view.tasks.iter().any(|task| !task.ports.is_empty()) {
+        heads.push("PORTS");
+    }
+    let mut rows = Rows::new(&heads);
+    let bytes = |bytes| match bytes {
+        0 => "-".to_owned(),
+        bytes => units::bytes(bytes),
+    };
+    for task in view.tasks.iter().take(MAX_LISTED) {
+        let cells = [
+            format!("{}.{}", view.job, task.index),
+            task.node.label().to_owned(),
+            units::cores(task.used.cpu_millis),
+            units::cores(task.reserved.cpu_millis),
+            bytes(task.used.memory),
+            bytes(task.reserved.memory),
+            task.ports.join(", "),
+        ];
+        rows.row(Tone::Plain, cells);
+    }
+    if !rows.is_empty() {
+        page.block(&rows.render(style));
+    }
+}
+
+/// The page of `starling why` for a whole job.
+pub(crate) fn why_page(
+    job: &JobDetail,
+    view: &PerformanceView,
+    now_ms: u64,
+    style: Style,
+) -> String {
+    let summary = &job.summary;
+    let is_pending = |task: &&starling_api::TaskView| task.state == TaskState::Pending;
+    let pending = job.tasks.iter().find(is_pending);
+    let pending = pending.filter(|_| summary.pending > 0 || summary.count == 0);
+    let waits_for = pending.and_then(|task| task.waits_for.as_deref());
+    let mut page = Page::new(style);
+    page.fact("job", format!("{} {}", summary.id, summary.name).trim_end())
+        .fact("state", ps::job_state(summary))
+        .fact("tasks", &inspect::numbers(job))
+        .fact("waits for", waits_for.unwrap_or_default());
+    facts(&mut page, view, now_ms);
+    usage_table(&mut page, view, style);
+    let mut rows = Rows::new(&["TIME", "~DECISION"]);
+    let earlier = view.decisions.len().saturating_sub(MAX_LISTED);
+    for decision in &view.decisions[earlier..] {
+        let at = units::time_of_day(decision.at_ms, now_ms);
+        rows.row(Tone::Plain, [at, decision.message.clone()]);
+    }
+    if !rows.is_empty() {
+        page.block(&rows.render(style));
+    }
+    let (id, index) = (&summary.id, pending.map_or(0, |task| task.index));
+    page.block(&format!(
+        "`starling why {id}.{index}` explains the placement of a task"
+    ));
+    page.finish()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use serde_json::{from_value, json};
+    use starling_fixtures::samples;
+
+    use super::*;
+
+    #[test]
+    fn why_explains_the_size_of_a_job() {
+        let size = |cpu: u32, mebibytes: u64| json!({"cpu_millis": cpu, "memory": mebibytes << 20});
+        let node = samples::node_ref();
+        let task = |index: u32| json!({"index": index, "node": node, "reserved": size(2000, 0), "used": size(880, 30), "ports": ["61000"]});
+        let view = json!({
+            "job": "j", "minutes_met": 1431, "minutes_measured": 1440, "history": [], "silent": [],
+            "target": {"state": "not-met", "kind": "p95", "value": 200.0, "measured": 1430.0, "reason": "full", "remedy": "add", "pinned": 2},
+            "need": {"cores": 3.86, "per_second": 84.2, "cost_ms": 21.0, "margin": 2.1, "task_limit": 2.0},
+            "requests": {"per_second": 0.25, "p50_ms": 0.31, "p95_ms": 143.2},
+            "suggested": size(1012, 35), "tasks": [task(0), task(1)],
+            "decisions": [{"at_ms": 0, "message": "grew\x1b[2J"}],
+        });
+        let style = Style {
+            colours: false,
+            width: usize::MAX,
+        };
+        let page = why_page(&samples::detail(), &from_value(view).unwrap(), 0, style);
+        let expected = "\
+target      p95 1.4s of 200ms, not met: full; count pinned at 2
+remedy      add
+met         in 1431 of 1440 measured minutes
+need        3.9 cores = 84 requests/s x 21ms + margin 2.1; one task can use 2
+requests    0.25/s, median 0.31ms, p95 143ms
+reserved    4 cores
+used        1.76 cores, 60MiB
+suggested   request = { cpu = 1.02, memory = \"35MiB\" }
+
+TASK  NODE   CPU USED  RESERVED  MEMORY USED  RESERVED  PORTS
+j.0   attic      0.88         2        30MiB         -  61000
+";
+        assert!(page.contains(expected), "{page}");
+        assert!(page.contains("  grew\u{fffd}[2J\n"), "{page}");
+    }
+
+    #[test]
+    fn an_estimate_has_an_interval() {
+        let view = json!({
+            "runs": 4, "size": {"cpu_millis": 3000, "memory": 0}, "node": samples::node_ref(),
+            "shortest_ms": 4_200_000, "longest_ms": 6_600_000,
+        });
+        let text = estimate(&from_value(view).unwrap());
+        assert_eq!(
+            text,
+            "about 3 cores on attic, 1h10m..1h50m (4 earlier runs)"
+        );
+    }
+}

@@ -1,0 +1,135 @@
+// A job's performance: its target, its usage, and the chart with the sizing decisions.
+
+import { fill, h, list } from "./dom.js";
+import { bytes, cores, count, span, time } from "./format.js";
+
+/** The chart's margins and the heights of its two panels, in pixels. */
+const LEFT = 64;
+const RIGHT = 12;
+const HEAD = 26;
+const PANEL = 130;
+const FOOT = 44;
+/** The upper panel shows values up to this multiple of the target, so that a spike does not flatten the rest. */
+const MAX_SCALE = 3;
+const LISTED = 20;
+
+const number = (value) => String(Number(value.toPrecision(value < 10 ? 2 : 3)));
+const latency = (ms) => (ms < 1000 ? `${number(ms)} ms` : `${number(ms / 1000)} s`);
+/** For each kind of target, the name and the format of its values. */
+const KINDS = {
+  p95: ["p95 latency", latency],
+  rate: ["Rate", (rate) => `${number(rate)}/s`],
+  finish: ["Expected duration", span],
+};
+
+/** Summarizes a target, such as "p95 143 ms of 200 ms, met". */
+export function targetState(target) {
+  if (!target?.kind) return undefined;
+  const { kind, measured, value } = target;
+  const values = KINDS[kind] && !target.due_at_ms && [measured, value].filter((it) => it !== undefined).map(KINDS[kind][1]).join(" of ");
+  return [
+    values && `${kind} ${values}`,
+    target.ends_at_ms && `${measured === undefined ? "ended" : "ends"} ${time(target.ends_at_ms)}`,
+    target.due_at_ms && `due ${time(target.due_at_ms)}`,
+    target.state.replace("-", " ") + (target.reason ? `: ${target.reason}` : ""),
+    target.pinned && `count pinned at ${target.pinned}`,
+  ].filter(Boolean).join(", ");
+}
+
+function size(sizes) {
+  const [cpu, memory] = ["cpu_millis", "memory"].map((key) => sizes.reduce((sum, it) => sum + it[key], 0));
+  return count(Number(cores(cpu)), "core") + (memory ? `, ${bytes(memory)}` : "");
+}
+
+/** The facts about a job's target and usage. */
+export function performanceFacts(view) {
+  if (!view) return [];
+  const { target, need, requests, tasks } = view;
+  return [
+    ["Target", targetState(target)],
+    ["Remedy", target?.remedy],
+    ["Met", view.minutes_measured && `in ${view.minutes_met} of ${count(view.minutes_measured, "measured minute")}`],
+    ["Need", need && `${number(need.cores)} cores = ${number(need.per_second)}/s × ${latency(need.cost_ms)} + margin ${number(need.margin)}`],
+    ["Requests", requests && `${number(requests.per_second)}/s, median ${latency(requests.p50_ms)}, p95 ${latency(requests.p95_ms)}`],
+    ["Usage", tasks.length && `${size(tasks.map((task) => task.used))} of ${size(tasks.map((task) => task.reserved))} reserved`],
+    ["Suggested per task", view.suggested && size([view.suggested])],
+  ];
+}
+
+/** Rounds up to a number whose half is also round. */
+function ceiling(value) {
+  const power = 10 ** Math.floor(Math.log10(value));
+  return power * [1, 2, 3, 4, 6, 8, 10].find((step) => step * power >= value * 0.999);
+}
+
+/** The path through the samples' values. A missing value leaves a gap. */
+function curve(samples, key, x, y) {
+  const command = (sample, at) => {
+    if (sample[key] === undefined) return "";
+    const point = `${x(sample.at_ms).toFixed(1)},${y(sample[key]).toFixed(1)}`;
+    return samples[at - 1]?.[key] === undefined ? `M${point}h0` : `L${point}`;
+  };
+  return samples.map(command).join("");
+}
+
+/** The axis and the legend of a panel that starts at `top`, and the function that places a value in it. */
+function panel(top, width, most, format, legend) {
+  const y = (value) => top + HEAD + PANEL * (1 - Math.min(1, value / most));
+  const grid = [0, most / 2, most].map((value) => [
+    h("line", { class: "grid", x1: LEFT, x2: width - RIGHT, y1: y(value), y2: y(value) }),
+    h("text", { x: LEFT - 6, y: y(value) + 4, "text-anchor": "end" }, value ? format(value) : "0"),
+  ]);
+  let left = LEFT;
+  const keys = legend.map(([kind, name]) => {
+    const key = [h("line", { class: `key ${kind}`, x1: left, x2: left + 18, y1: top + 12, y2: top + 12 }), h("text", { x: left + 24, y: top + 16 }, name)];
+    left += 40 + 6.5 * name.length;
+    return key;
+  });
+  return [y, [grid, keys]];
+}
+
+function chart({ target, history, decisions }, width) {
+  const [from, until] = [history[0].at_ms, history.at(-1).at_ms];
+  const x = (at) => LEFT + (width - LEFT - RIGHT) * Math.min(1, (at - from) / (until - from || 1));
+  const highest = (key) => Math.max(...history.map((sample) => sample[key] ?? 0));
+  const shapes = [];
+  let top = 0;
+  if (KINDS[target?.kind]) {
+    const [name, format] = KINDS[target.kind];
+    const most = ceiling(Math.max(1.2 * target.value, Math.min(highest("measured"), MAX_SCALE * target.value)));
+    const [y, axis] = panel(top, width, most, format, [["measured", name], ["target", `target ${format(target.value)}`]]);
+    shapes.push(axis, h("line", { class: "target", x1: LEFT, x2: width - RIGHT, y1: y(target.value), y2: y(target.value) }),
+      h("path", { class: "measured", d: curve(history, "measured", x, y) }));
+    top += HEAD + PANEL + 14;
+  }
+  const most = ceiling(Math.max(100, highest("reserved_cpu_millis"), highest("used_cpu_millis")));
+  const [y, axis] = panel(top, width, most, cores, [["reserved", "cores reserved"], ["consumed", "used"], ["decision", "decision"]]);
+  shapes.push(axis, h("path", { class: "reserved", d: `${curve(history, "reserved_cpu_millis", x, y)}V${y(0)}H${LEFT}Z` }),
+    h("path", { class: "consumed", d: curve(history, "used_cpu_millis", x, y) }));
+  const marks = decisions.filter((decision) => decision.at_ms >= from).map((decision) =>
+    h("path", { class: "decision", d: `M${x(decision.at_ms)},${y(0) + 3}l5,10h-10Z` }, h("title", {}, `${time(decision.at_ms)} ${decision.message}`)));
+  const ticks = [[0, "start"], [0.5, "middle"], [1, "end"]].map(([part, anchor]) => {
+    const at = from + part * (until - from);
+    return h("text", { x: x(at), y: y(0) + 30, "text-anchor": anchor }, time(at));
+  });
+  const description = [targetState(target), `reserved and used CPU over ${span(until - from)}`].filter(Boolean).join("; ");
+  return h("svg", { width, height: top + HEAD + PANEL + FOOT, role: "img", "aria-label": description }, shapes, marks, ticks);
+}
+
+export class Performance {
+  constructor() {
+    this.chart = h("div", { class: "chart" });
+    this.decisions = h("ol", { class: "events", "aria-label": "Decisions" });
+    this.element = h("section", { hidden: true }, h("h2", {}, "Performance"), this.chart, this.decisions);
+  }
+
+  update(view) {
+    this.element.hidden = !(view?.history.length > 1);
+    // Drawing again would close an open tooltip.
+    if (this.element.hidden || view === this.view) return;
+    this.view = view;
+    fill(this.chart, chart(view, Math.max(320, this.chart.clientWidth)));
+    list(this.decisions, view.decisions.slice(-LISTED).reverse(), (it) => `${it.at_ms} ${it.message}`, (it) =>
+      h("li", {}, h("time", { datetime: new Date(it.at_ms).toISOString() }, time(it.at_ms)), " ", it.message));
+  }
+}
