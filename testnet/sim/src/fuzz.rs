@@ -11,6 +11,7 @@ mod run;
 mod services;
 mod sharing;
 mod split;
+mod targets;
 mod updated;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -50,11 +51,13 @@ pub enum FaultProfile {
     Copied,
     /// Like `Stormy`, with drains, in a full cluster whose jobs use priorities, quotas, gangs, devices and affinity.
     Shared,
+    /// Like `Stormy`, with drains, quotas and updates, while jobs with targets are resized, scaled and put to sleep.
+    Targets,
 }
 
 impl FaultProfile {
     /// All profiles.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Stormy,
         Self::Lethal,
         Self::Clear,
@@ -69,6 +72,7 @@ impl FaultProfile {
         Self::Ordered,
         Self::Copied,
         Self::Shared,
+        Self::Targets,
     ];
 
     /// The name used on the command line.
@@ -88,6 +92,7 @@ impl FaultProfile {
             Self::Ordered => "ordered",
             Self::Copied => "copied",
             Self::Shared => "shared",
+            Self::Targets => "targets",
         }
     }
 
@@ -100,7 +105,7 @@ impl FaultProfile {
     const fn is_batched(self) -> bool {
         matches!(
             self,
-            Self::Split | Self::Orphaned | Self::Worn | Self::Shared
+            Self::Split | Self::Orphaned | Self::Worn | Self::Shared | Self::Targets
         )
     }
 

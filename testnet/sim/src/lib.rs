@@ -8,6 +8,7 @@
 pub mod case;
 pub mod cli;
 pub mod fuzz;
+pub mod load;
 pub mod outcome;
 pub mod progress;
 pub mod sim;

@@ -25,7 +25,8 @@ impl Run {
             | FaultProfile::Updated
             | FaultProfile::Ordered
             | FaultProfile::Copied
-            | FaultProfile::Shared => 6,
+            | FaultProfile::Shared
+            | FaultProfile::Targets => 6,
             FaultProfile::Leased => 8,
             FaultProfile::Wild => 12,
         };

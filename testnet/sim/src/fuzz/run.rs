@@ -57,6 +57,7 @@ fn options(rng: &mut ChaCha12Rng, weather: FaultProfile) -> Options {
         | FaultProfile::Ordered
         | FaultProfile::Copied => rng.random_range(2..8),
         FaultProfile::Lethal | FaultProfile::Clear | FaultProfile::Shared => rng.random_range(3..8),
+        FaultProfile::Targets => rng.random_range(3..6),
         FaultProfile::Racked => rng.random_range(4..12),
         // Prefer small clusters, in which faults interact more.
         FaultProfile::Wild if rng.random_bool(0.9) => rng.random_range(3..12),
@@ -91,6 +92,9 @@ fn options(rng: &mut ChaCha12Rng, weather: FaultProfile) -> Options {
     }
     if weather == FaultProfile::Shared {
         sharing::equip(&mut options, rng);
+    }
+    if weather == FaultProfile::Targets {
+        options.enable_sizing(rng.random_range(1..3));
     }
     if weather == FaultProfile::Racked {
         for (index, machine) in options.machines.iter_mut().enumerate() {
@@ -158,6 +162,9 @@ impl Run {
         }
         if self.weather == FaultProfile::Shared {
             return self.shared();
+        }
+        if self.weather == FaultProfile::Targets {
+            return self.targets();
         }
         let rounds = self.rng.random_range(4..12);
         let doomed = self.rng.random_range(0..rounds);
@@ -280,7 +287,10 @@ impl Run {
             }
         }
         self.boot(1.0);
-        if matches!(self.weather, FaultProfile::Wild | FaultProfile::Shared) {
+        if matches!(
+            self.weather,
+            FaultProfile::Wild | FaultProfile::Shared | FaultProfile::Targets
+        ) {
             for node in &self.nodes {
                 let (on, deadline) = (false, None);
                 self.world.command(*node, Command::Drain { on, deadline });

@@ -102,7 +102,7 @@ impl Run {
         active(&self.world).map(|job| (job.actor, job.id)).collect()
     }
 
-    fn run_up_to(&mut self, seconds: u64) {
+    pub(super) fn run_up_to(&mut self, seconds: u64) {
         let millis = self.rng.random_range(0..seconds * 1_000);
         self.world.run_for(Duration::from_millis(millis));
     }

@@ -48,6 +48,7 @@ impl World {
                         runs.token = token;
                     }
                 }
+                Effect::Resize(resize) => self.resize(at, resize),
                 Effect::Lease { task, epoch, until } => self.lease(at, task, epoch, until),
                 Effect::StopTask {
                     task,
@@ -76,6 +77,7 @@ impl World {
                 }
                 Effect::Event(event) => {
                     self.audit_event(at, &event);
+                    self.audit_scaling(at, &event);
                     self.on_event(at, event);
                 }
                 Effect::Left => self.stop_daemon(at, false),
@@ -99,6 +101,7 @@ impl World {
         }
         self.tally.count(&bytes);
         self.audit_frame(from, to, &bytes);
+        self.audit_sizing_frame(from, &bytes);
         let bytes = if self.machines.at(from).lies {
             self.falsify(from, bytes)
         } else {
@@ -107,7 +110,7 @@ impl World {
         if !self.network.is_linked(from, to) {
             let peer = self.machines.node(to);
             let believes = self.machines.at(from).is_linked(&peer);
-            if believes && self.network.passes(from, to) && self.network.passes(to, from) {
+            if believes && self.network.connects(from, to) {
                 // The link closed without the sender noticing, so the peer resets it.
                 let delay = self.network.one_way(from, to, &mut self.rng);
                 return self.push(self.now + delay * 2, from, Action::Reset(to));
@@ -155,7 +158,7 @@ impl World {
                 Action::Input(Box::new(failed)),
             );
         };
-        let open = self.network.passes(from, to) && self.network.passes(to, from);
+        let open = self.network.connects(from, to);
         if open && !self.network.is_hidden(to) && !self.machines.at(to).is_off {
             let delay = self.network.one_way(from, to, &mut self.rng);
             // The dial arrives even if no daemon is listening.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_engine::CpuTime;
+use starling_placement::Resources;
 use starling_wire::{Epoch, JobSpec, NodeId, Outcome, Time};
 
 pub use self::durations::Durations;
@@ -23,6 +24,12 @@ pub struct Runs {
     pub epoch: Epoch,
     /// The spec with which it was started.
     pub spec: Arc<JobSpec>,
+    /// Its reservation, which the engine may have changed since the start.
+    pub size: Resources,
+    /// Its hard CPU limit in millicores.
+    pub(super) cpu_limit: Option<u32>,
+    /// The index of its workload, which then decides its speed.
+    pub(super) load: Option<usize>,
     /// Expected exit time at the current rate.
     pub ends: Time,
     /// The outcome that the task will have.
@@ -138,6 +145,11 @@ fn exit_code(spec: &JobSpec, at: usize) -> i32 {
 }
 
 impl Runs {
+    /// Whether the task was asked to stop.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.left <= 0.0 && self.rate <= 0.0
+    }
+
     /// Accounts the task's CPU time up to `now`.
     fn use_cpu(&mut self, threads: f64, now: Time) {
         let passed = now.since(self.since_cpu);
@@ -151,6 +163,6 @@ impl Runs {
 
 /// Rounds up to whole microseconds, so that the work is complete at the scheduled exit time.
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-fn seconds(seconds: f64) -> Duration {
+pub(super) fn seconds(seconds: f64) -> Duration {
     Duration::from_micros(libm::ceil(seconds * 1e6).min(9e18) as u64)
 }

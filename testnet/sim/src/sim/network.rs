@@ -125,6 +125,15 @@ impl Network {
         self.partitions.is_empty() || !self.partitions.iter().any(partition)
     }
 
+    /// Whether frames pass in both directions.
+    pub(crate) fn connects(&self, a: u32, b: u32) -> bool {
+        self.passes(a, b) && self.passes(b, a)
+    }
+
+    pub(crate) const fn is_partitioned(&self) -> bool {
+        !self.partitions.is_empty()
+    }
+
     pub(crate) fn is_linked(&self, a: u32, b: u32) -> bool {
         self.find(a, b).is_ok()
     }

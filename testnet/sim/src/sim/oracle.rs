@@ -31,8 +31,12 @@ pub(super) fn oracle(case: &Case) -> Option<Arc<dyn Classes>> {
     let EstimateSource::Given { error } = case.beliefs else {
         return None;
     };
-    let truth = Arc::clone(&case.truth);
-    let mut rng = ChaCha12Rng::seed_from_u64(case.seed ^ 0x6265_6c69_6576_6564);
+    Some(with_error(Arc::clone(&case.truth), error, case.seed))
+}
+
+/// An oracle whose errors have the standard deviation `error` in their logarithm.
+pub(super) fn with_error(truth: Arc<Truth>, error: f64, seed: u64) -> Arc<dyn Classes> {
+    let mut rng = ChaCha12Rng::seed_from_u64(seed ^ 0x6265_6c69_6576_6564);
     let mut speed = Vec::new();
     for row in &truth.speed {
         let oracle: Vec<f64> = row
@@ -55,7 +59,7 @@ pub(super) fn oracle(case: &Case) -> Option<Arc<dyn Classes>> {
         .collect();
     let platforms: BTreeMap<String, u16> = index(&truth.platforms).into_iter().collect();
     let general = general(&speed, truth.platforms.len());
-    Some(Arc::new(Oracle {
+    Arc::new(Oracle {
         classes,
         platforms,
         speed,
@@ -63,7 +67,7 @@ pub(super) fn oracle(case: &Case) -> Option<Arc<dyn Classes>> {
         general,
         deviation: error,
         truth,
-    }))
+    })
 }
 
 /// Each platform's mean speed over classes, as a share of the mean over platforms.

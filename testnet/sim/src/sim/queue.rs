@@ -43,6 +43,10 @@ pub(super) enum Action {
     Acknowledged(Attempt),
     /// The next entry of the agenda: a fault or a sample.
     Agenda,
+    /// All workloads are measured.
+    Measure,
+    /// A task of the workload with this index becomes ready.
+    Load(usize),
     /// Placeholder for an event that was moved into a lookahead work unit.
     Lent {
         unit: (usize, usize),
@@ -73,6 +77,7 @@ impl Action {
             Self::Reset(peer) => format!("link to machine {peer} is reset"),
             Self::Submit(attempt) | Self::Acknowledged(attempt) => format!("{attempt:?}"),
             Self::Agenda => "agenda".to_owned(),
+            Self::Measure | Self::Load(_) => "workloads run".to_owned(),
             Self::Lent { .. } => "lookahead step".to_owned(),
         }
     }

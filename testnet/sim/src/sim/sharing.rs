@@ -3,7 +3,7 @@
 //! 1. The requests of a machine's tasks above `best-effort` fit its capacity, and no item is assigned beyond its whole.
 //! 2. Preemption never fails a task. (The engine asserts that freed capacity goes to the claimant.)
 //! 3. A preemption for fairness leaves the victim's project above the claimant's share.
-//! 4. No task starts beyond its project's quota, unless the cluster has recently had a fault.
+//! 4. No task starts or grows beyond its project's quota, unless the cluster has recently had a fault.
 //! 5. No member of a gang starts before the hosts of all members were locked.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +35,8 @@ pub(super) struct Audit {
     claimants: BTreeMap<(u32, u32, u64), Share>,
     /// Each project's quota, and when it was set.
     quotas: BTreeMap<String, (Amounts, Time)>,
+    /// The projects whose quota was set while they had tasks.
+    lowered: BTreeSet<String>,
     last_fault: Option<Time>,
     /// The most members of a gang that a machine has locked.
     locked: BTreeMap<(JobId, String), u32>,
@@ -55,9 +57,14 @@ fn is_guaranteed(spec: &JobSpec) -> bool {
 impl World {
     /// Checks invariants 1, 4 and 5 for a task that has just started.
     pub(super) fn audit_start(&mut self, at: u32, task: TaskId, spec: &JobSpec) {
+        // A replica keeps its allowance when the quota is lowered.
+        let is_growth = spec.sizing.count.is_some() && !self.audit.lowered.contains(&spec.project);
+        let needs_quota = spec.restart != Restart::Always || is_growth;
         let problems = [
             self.overcommitment(at),
-            self.quota_excess(spec),
+            needs_quota
+                .then(|| self.quota_excess(spec, &spec.need))
+                .flatten(),
             self.missing_lock(at, task, spec),
         ];
         for problem in problems.into_iter().flatten() {
@@ -65,12 +72,35 @@ impl World {
         }
     }
 
+    /// Checks invariants 1 and 4 for a task that has just been resized.
+    pub(super) fn audit_growth(&mut self, at: u32, task: TaskId, before: Resources) {
+        let Runs { spec, size, .. } = &self.machines.at(at).tasks[&task];
+        let growth = size.minus(&before);
+        let problem = self
+            .overcommitment(at)
+            .or_else(|| self.quota_excess(spec, &growth));
+        if let Some(problem) = problem {
+            self.violated(at, format!("resized {task}, although {problem}"));
+        }
+    }
+
+    /// Whether there has been no recent fault.
+    pub(super) fn is_calm(&self) -> bool {
+        self.audit
+            .last_fault
+            .is_none_or(|at| self.now.since(at) > FAULT_EFFECT)
+    }
+
+    pub(super) fn was_preempted(&self, task: TaskId) -> bool {
+        self.audit.preempted.contains(&task)
+    }
+
     fn overcommitment(&self, at: u32) -> Option<String> {
         let machine = self.machines.at(at);
         let (mut requests, mut assigned) = (Resources::default(), BTreeMap::new());
-        for (task, Runs { spec, .. }) in accounted(machine) {
+        for (task, Runs { spec, size, .. }) in accounted(machine) {
             if is_guaranteed(spec) {
-                requests = requests.plus(&spec.need);
+                requests = requests.plus(size);
             }
             for (resource, amount) in &spec.sharing.resources {
                 let ids = spec
@@ -93,18 +123,10 @@ impl World {
         Some(format!("{sum} thousandths of {resource} {id} are assigned"))
     }
 
-    fn quota_excess(&self, spec: &JobSpec) -> Option<String> {
+    /// Describes the excess over a quota in a resource of which a task has just been given `added`.
+    fn quota_excess(&self, spec: &JobSpec, added: &Resources) -> Option<String> {
         let (quota, since) = self.audit.quotas.get(&spec.project)?;
-        let is_calm = self
-            .audit
-            .last_fault
-            .is_none_or(|at| self.now.since(at) > FAULT_EFFECT);
-        // A replica keeps its allowance when the quota is lowered.
-        if !is_calm
-            || self.now.since(*since) < QUOTA_DELAY
-            || !is_guaranteed(spec)
-            || spec.restart == Restart::Always
-        {
+        if !self.is_calm() || self.now.since(*since) < QUOTA_DELAY || !is_guaranteed(spec) {
             return None;
         }
         // A replica that is being moved counts once.
@@ -112,10 +134,11 @@ impl World {
         let tasks: BTreeMap<_, _> = tasks
             .filter(|(_, runs)| runs.spec.project == spec.project && is_guaranteed(&runs.spec))
             .collect();
-        let (mut usage, own) = (Amounts::default(), spec.amounts(1));
+        let amounts = |spec: &JobSpec, size| Amounts::of_tasks(size, &spec.sharing.resources, 1);
+        let (mut usage, own) = (Amounts::default(), amounts(spec, added));
         tasks
             .values()
-            .for_each(|runs| usage.add(&runs.spec.amounts(1), 1));
+            .for_each(|runs| usage.add(&amounts(&runs.spec, &runs.size), 1));
         let exceeds = quota
             .iter()
             .any(|(name, limit)| own.get(name) > 0 && usage.get(name) > limit);
@@ -193,6 +216,14 @@ impl World {
                 quota.clone()
             };
             self.audit.quotas.insert(name.clone(), (quota, self.now));
+            if self
+                .machines
+                .iter()
+                .flat_map(accounted)
+                .any(|(_, runs)| runs.spec.project == *name)
+            {
+                self.audit.lowered.insert(name.clone());
+            }
         }
     }
 

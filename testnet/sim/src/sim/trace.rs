@@ -85,7 +85,7 @@ impl Trace {
             Input::LinkDown(peer) => ("link down", Some(peer)),
             Input::DialFailed { peer, .. } => ("dial failed", Some(peer)),
             Input::Discovered { peer, .. } => ("discovered", Some(peer)),
-            Input::Sample(_) | Input::CpuTimes(_) => ("sample", None),
+            Input::Sample(_) | Input::CpuTimes(_) | Input::Sizing(_) => ("sample", None),
             Input::Fixed(_) => ("static part", None),
             Input::Task(_) => ("task event", None),
             Input::Volume(_) => ("volume", None),

@@ -21,6 +21,7 @@ use super::canary::Canary;
 use super::disk::Condition;
 use super::execute::End;
 use super::ledger::Fates;
+use super::loads::Loads;
 use super::lookahead::{Lookahead, worker_of};
 use super::machine::{Machine, Machines, fixed};
 use super::network::Network;
@@ -28,6 +29,7 @@ use super::queue::{Action, Queue, Queued};
 use super::sensors::read;
 use super::sharing::Audit;
 use super::signer::SimSigner;
+use super::sizing::SizingAudit;
 use super::tally::Tally;
 use super::trace::Trace;
 use crate::case;
@@ -112,6 +114,8 @@ pub struct World {
     pub(super) outboxes: BTreeMap<(u32, u32), Vec<Vec<u8>>>,
     pub(super) fates: Fates,
     pub(super) audit: Audit,
+    pub(super) sizing: SizingAudit,
+    pub(super) loads: Loads,
     pub(super) agenda: Agenda,
     pub(super) trace: Trace,
     pub(super) violations: Vec<String>,
@@ -176,6 +180,8 @@ impl World {
             outboxes: BTreeMap::new(),
             fates: Fates::default(),
             audit: Audit::default(),
+            sizing: SizingAudit::default(),
+            loads: Loads::default(),
             agenda: Agenda::default(),
             trace: Trace::default(),
             violations: Vec::new(),
@@ -392,6 +398,8 @@ impl World {
         let daemon_gone = machine.life != next.life || !machine.is_up();
         match next.what {
             Action::Agenda => self.do_agenda(),
+            Action::Measure => self.measure_loads(),
+            Action::Load(index) => self.run_load(index),
             Action::Submit(attempt) => self.submit_case(at, attempt),
             Action::Acknowledged(attempt) => self.retry_unacknowledged(attempt),
             Action::TaskEnds(task, epoch) => self.task_ends(at, task, epoch),
@@ -549,6 +557,7 @@ impl World {
     pub(super) fn note(&mut self, at: u32, input: &Input) {
         self.trace.note(self.now, at, input);
         self.audit_input(input);
+        self.audit_sizing_input(at, input);
         let digest = &mut self.digest;
         digest.write_u64(self.now.as_micros());
         digest.write_u32(at);

@@ -85,6 +85,7 @@ fn the_maximum_term_is_ignored() {
         generation: 0,
         update: starling_wire::UpdateProgress::default(),
         scale: starling_wire::Scale::default(),
+        sizing: None,
     };
     let items = vec![item];
     let copy = Message::Jobs(JobMessage::Copy { seq: 1, items });

@@ -61,6 +61,11 @@ fn projects_share_a_full_cluster_despite_faults() {
 }
 
 #[test]
+fn services_are_sized_despite_faults() {
+    seeds(40).for_each(|seed| run(seed, FaultProfile::Targets));
+}
+
+#[test]
 fn one_version_of_a_service_is_left() {
     seeds(60).for_each(|seed| run(seed, FaultProfile::Updated));
 }

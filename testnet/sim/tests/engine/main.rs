@@ -28,6 +28,7 @@ mod seeds;
 mod sharing;
 mod slowdown_limits;
 mod survival;
+mod targets;
 mod updates;
 mod volume_copies;
 mod volume_safety;

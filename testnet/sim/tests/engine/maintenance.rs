@@ -361,6 +361,7 @@ fn scale_restores_a_replica_that_an_older_version_stopped() {
             whole: false,
             update: job.update,
             scale: starling_wire::Scale::default(),
+            sizing: None,
         };
         let message = Message::Jobs(JobMessage::Copy {
             seq: 0,

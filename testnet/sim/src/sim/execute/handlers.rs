@@ -73,11 +73,14 @@ impl World {
             });
             return self.push(begins, at, Action::Input(Box::new(ended)));
         }
-        let volumes = self.open_volumes(at, spec);
+        let (volumes, load) = (self.open_volumes(at, spec), self.load_of(spec));
         let machine = self.machines.at_mut(at);
         let mut runs = Runs {
             epoch,
             spec: Arc::clone(spec),
+            size: spec.need,
+            cpu_limit: spec.cpu_limit,
+            load,
             ends: begins,
             outcome: Outcome::Exited(0),
             note,
@@ -101,6 +104,16 @@ impl World {
             volumes,
         };
         match script(spec, task.index) {
+            _ if load.is_some() => {
+                let class = self
+                    .truth
+                    .classes
+                    .iter()
+                    .zip(0..)
+                    .find(|(name, _)| **name == *spec.class);
+                runs.class = class.map_or(0, |(_, class)| class);
+                (runs.left, runs.ends) = (f64::INFINITY, Time(u64::MAX));
+            }
             Script::Sim(length, outcome) => {
                 runs.left = length.as_secs_f64();
                 runs.outcome = outcome;
@@ -138,6 +151,7 @@ impl World {
         machine.tasks.insert(task, runs);
         machine.write_volumes(self.now);
         self.audit_start(at, task, spec);
+        self.audit_sized_start(at, task, spec);
         if spec.partition == Partition::Stop {
             self.check_at_most_once(at, task);
         }
@@ -154,7 +168,14 @@ impl World {
         if of_case {
             self.fate_started(at, task, begins);
         }
-        if of_case || is_slowed {
+        if let Some(index) = load {
+            let delay = spec
+                .ready
+                .as_ref()
+                .map_or(Some(Duration::ZERO), |_| ready_after(spec));
+            let ready = delay.map_or(Time(u64::MAX), |delay| begins + delay);
+            self.start_instance(index, (at, task, epoch), spec, ready);
+        } else if of_case || is_slowed {
             self.settle_rates(at);
         } else {
             self.push(ends, at, Action::TaskEnds(task, epoch));
@@ -198,7 +219,7 @@ impl World {
         let Some(calls) = runs.calls.filter(|_| alive) else {
             return;
         };
-        if self.network.passes(at, calls.site) && self.network.passes(calls.site, at) {
+        if self.network.connects(at, calls.site) {
             self.push(now + calls.every, at, Action::TaskCalls(task, epoch));
         } else {
             runs.ends = now;
@@ -229,7 +250,10 @@ impl World {
                 // A stopping task does no more work.
                 runs.left = 0.0;
                 runs.rate = 0.0;
+                let (size, load) = (runs.size, runs.load);
                 self.push(ends, at, Action::TaskEnds(task, epoch));
+                self.audit_stop(at, task, size);
+                load.into_iter().for_each(|index| self.run_load(index));
             }
             _ => {
                 let ended = TaskEvent::Ended {
@@ -300,6 +324,9 @@ impl World {
         runs.ended = Some(runs.outcome.clone());
         let outcome = runs.outcome.clone();
         let (of_case, spec) = (runs.job.is_some(), Arc::clone(&runs.spec));
+        if let Some(index) = runs.load {
+            self.run_load(index);
+        }
         self.audit_exit(task, &spec, &outcome);
         if self.keeps_history {
             self.ends.entry(task).or_default().push(End {
@@ -341,7 +368,7 @@ impl World {
             let Some(runs) = machine.tasks.get_mut(task) else {
                 continue;
             };
-            if runs.left <= 0.0 && runs.rate <= 0.0 {
+            if runs.is_stopping() || runs.load.is_some() {
                 continue;
             }
             if alone && runs.ends > runs.since {

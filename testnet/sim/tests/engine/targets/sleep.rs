@@ -1,0 +1,129 @@
+//! Services that have no tasks while they are idle.
+
+use starling_sim::load::Program;
+use starling_wire::{After, Condition};
+
+use super::*;
+
+fn sleeping() -> Sizing {
+    let mut sizing = Sizing::default();
+    sizing.sleep_after_ms = Some(240_000);
+    sizing
+}
+
+#[test]
+fn an_idle_service_sleeps_and_a_request_wakes_it() {
+    let mut with_target = p95();
+    with_target.sleep_after_ms = sleeping().sleep_after_ms;
+    for sizing in [sleeping(), with_target] {
+        let (mut world, nodes) = cluster(4, 1);
+        let job = serve(&mut world, nodes[1], sizing, 0.1);
+        world.run_for(5 * MINUTE);
+        for round in 1..=2 {
+            world.request("web");
+            run_at(&mut world, 0.0, 235 * SECOND);
+            assert_eq!(
+                (count(&world), events(&world, EventKind::JobAwake)),
+                (1, round - 1)
+            );
+            world.run_for(30 * SECOND);
+            assert_eq!(
+                (count(&world), events(&world, EventKind::JobAsleep)),
+                (0, round)
+            );
+            let mut owners = acting(&world, job).owners.iter();
+            assert!(owners.all(|node| world.job(*node, job).unwrap().is_asleep()));
+            assert!(
+                nodes
+                    .iter()
+                    .all(|node| world.engine(*node).unwrap().reserved().cpu == 0)
+            );
+        }
+        assert!(
+            world
+                .load("web")
+                .minutes
+                .iter()
+                .all(|minute| minute.failed == 0)
+        );
+    }
+}
+
+#[test]
+fn a_service_wakes_after_its_owner_is_lost_and_all_others_have_restarted() {
+    let (mut world, nodes) = cluster(4, 1);
+    let job = serve(&mut world, nodes[1], sleeping(), 0.0);
+    world.run_for(2 * MINUTE);
+    world.lose(acting(&world, job).actor);
+    for node in [nodes[0], nodes[2], nodes[3]] {
+        world.kill(node, true);
+        world.boot(node);
+    }
+    world.run_for(2 * MINUTE);
+    assert_eq!(world.load("web").starts, 1);
+    assert_eq!(count(&world), 0);
+    world.request("web");
+    assert!(world.run_until(3 * SECOND, |world| count(world) == 1));
+}
+
+#[test]
+fn a_job_wakes_the_service_that_it_waits_for() {
+    let (mut world, nodes) = cluster(5, 1);
+    serve(&mut world, nodes[1], sleeping(), 0.0);
+    assert!(world.run_until(2 * MINUTE, |world| count(world) == 0));
+    world.run_for(10 * SECOND);
+    let workload = Workload::compute(Program::linear(1.0, 1.0));
+    let mut spec = job_for(&mut world, "backup", workload, Sizing::default());
+    spec.after.push(After {
+        name: "web".into(),
+        condition: Condition::Healthy,
+    });
+    world.submit(nodes[4], spec).unwrap();
+    assert!(world.run_until(MINUTE, |world| world.load("backup").starts == 1));
+    assert_eq!(count(&world), 1);
+}
+
+#[test]
+fn a_service_that_computes_stays_awake() {
+    let (mut world, nodes) = cluster(3, 0);
+    let workload = Workload::compute(Program::linear(0.2, f64::INFINITY));
+    let mut spec = job_for(&mut world, "web", workload, sleeping());
+    spec.expose = vec![80];
+    world.submit(nodes[1], spec).unwrap();
+    world.run_for(10 * MINUTE);
+    assert_eq!(count(&world), 1);
+    world.set_workload(
+        "web",
+        Workload::compute(Program::linear(0.01, f64::INFINITY)),
+    );
+    assert!(world.run_until(6 * MINUTE, |world| count(world) == 0));
+}
+
+#[test]
+fn nothing_sleeps_while_an_ingress_is_silent() {
+    let (mut world, nodes) = cluster(4, 2);
+    serve(&mut world, nodes[2], sleeping(), 0.0);
+    let host = world.load("web").sizes[0].1;
+    let silent = nodes[usize::from(host == nodes[0])];
+    world.silence(silent, true);
+    world.run_for(10 * MINUTE);
+    assert_eq!(count(&world), 1);
+    world.silence(silent, false);
+    assert!(world.run_until(5 * MINUTE, |world| count(world) == 0));
+}
+
+#[test]
+fn nothing_sleeps_while_an_older_member_is_alive() {
+    let (mut world, nodes) = cluster(4, 1);
+    world.kill(nodes[3], true);
+    let fixed = &mut world.machines.get_mut(&nodes[3]).unwrap().fixed;
+    fixed.protocol = 8;
+    fixed.labels.retain(|key, _| key == "name");
+    world.boot(nodes[3]);
+    world.run_for(10 * SECOND);
+    serve(&mut world, nodes[1], sleeping(), 0.0);
+    world.run_for(10 * MINUTE);
+    assert_eq!(count(&world), 1);
+    world.kill(nodes[3], true);
+    assert!(world.run_until(5 * MINUTE, |world| count(world) == 0));
+}
