@@ -1,5 +1,6 @@
 //! Benchmarks. `bench` measures real daemons on this machine from the outside, against baselines without Starling.
-//! `bench placement` and `bench sharing` measure scheduling in virtual time. Results are in docs/measured.md.
+//! `bench placement`, `bench sharing` and `bench targets` measure scheduling in virtual time. Results are in
+//! docs/measured.md.
 
 mod best_effort;
 pub(crate) mod classes;
@@ -18,6 +19,7 @@ mod report;
 mod sharing;
 pub(crate) mod stamp;
 mod stats;
+pub(crate) mod targets;
 mod world;
 
 use std::path::PathBuf;
@@ -68,6 +70,8 @@ enum Simulated {
     Learning(placement::Args),
     /// Compare fair shares, quotas, preemption and gangs with central schedulers, in virtual time
     Sharing(sharing::Args),
+    /// Compare performance targets and right-sizing with static sizes, autoscalers and an oracle
+    Targets(targets::Args),
 }
 
 /// A part of the benchmark.
@@ -164,6 +168,7 @@ pub(crate) fn main(args: Args) -> ExitCode {
         Some(Simulated::Placement(args)) => return placement::main(&args),
         Some(Simulated::Learning(args)) => return placement::learn(args),
         Some(Simulated::Sharing(args)) => return sharing::main(&args),
+        Some(Simulated::Targets(args)) => return targets::main(&args),
         None => {}
     }
     run_until_interrupted("bench", async {

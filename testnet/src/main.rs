@@ -48,6 +48,9 @@ enum Command {
     /// Run a probe kernel as a measured program
     #[command(hide = true)]
     Steps(bench::classes::Steps),
+    /// Run an HTTP server as a measured program
+    #[command(hide = true)]
+    Serve(bench::targets::live::Serve),
 }
 
 fn main() -> ExitCode {
@@ -65,5 +68,6 @@ fn main() -> ExitCode {
         Command::Endure(args) => endure::main(args),
         Command::Bench(args) => bench::main(args),
         Command::Steps(args) => args.work(),
+        Command::Serve(args) => args.work(),
     }
 }

@@ -272,6 +272,23 @@ fn group_of(dir: &Path) -> String {
     name.to_string_lossy().into_owned()
 }
 
+/// Writes a script that runs the shell lines `setup`, and then the daemon on one core. Returns its path.
+pub(crate) fn pinned_daemon(
+    exe: &Path,
+    dir: &Path,
+    core: usize,
+    setup: &str,
+) -> Result<PathBuf, BenchError> {
+    let (path, exe) = (dir.join(format!("starling-on-{core}")), exe.display());
+    let script = format!("#!/bin/sh\n{setup}exec taskset -c {core} '{exe}' \"$@\"\n");
+    let made = std::fs::write(&path, script)
+        .and_then(|()| std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)));
+    made.map_err(BenchError::io(
+        "cannot write the script that pins a daemon to a core",
+    ))?;
+    Ok(path)
+}
+
 /// A cgroup that is removed on drop, including its child groups.
 struct Group(PathBuf);
 
@@ -292,24 +309,11 @@ impl Cluster {
             .prefix("starling-bench-")
             .tempdir()
             .map_err(BenchError::io("cannot create a temporary directory"))?;
-        let on_core = |core: usize| -> Result<PathBuf, BenchError> {
-            let path = dir.path().join(format!("starling-on-{core}"));
-            let exe = exe.display();
-            let limit = if core == 0 { "" } else { SMALLER };
-            let name = group_of(dir.path());
-            let script =
-                format!("#!/bin/sh\nname={name}\n{limit}exec taskset -c {core} '{exe}' \"$@\"\n");
-            let made = std::fs::write(&path, script).and_then(|()| {
-                std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))
-            });
-            made.map_err(BenchError::io(
-                "cannot write the script that pins a daemon to a core",
-            ))?;
-            Ok(path)
-        };
+        let on_core = |core, setup: &str| pinned_daemon(exe, dir.path(), core, setup);
+        let smaller = format!("name={}\n{SMALLER}", group_of(dir.path()));
         let flags = [flags, &["--no-containers", "--no-vms"]].concat();
-        let mut fleet = Fleet::start(&on_core(0)?, dir.path(), 1, &flags).await?;
-        fleet.set_program(&on_core(1)?);
+        let mut fleet = Fleet::start(&on_core(0, "")?, dir.path(), 1, &flags).await?;
+        fleet.set_program(&on_core(1, &smaller)?);
         fleet.add().await?;
         fleet.formed(2).await?;
         let groups = ["/sys/fs/cgroup/memory", "/sys/fs/cgroup"];

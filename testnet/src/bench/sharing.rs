@@ -28,6 +28,8 @@ use starling_testnet::report::progress::Progress;
 use starling_testnet::sim::Sink;
 
 use self::row::{HEADING, Row};
+pub(super) use self::row::{Unit, mean, quantile};
+pub(super) use self::trace::read_rows;
 use self::workload::{Record, Workload};
 use super::placement::data_directory;
 use crate::commands::{FAILED, wrong};

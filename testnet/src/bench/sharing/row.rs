@@ -12,19 +12,21 @@ pub(super) const HEADING: &str =
 /// The unit in which a value is shown. JSON has fractions instead of percentages.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Unit {
+pub(crate) enum Unit {
     Fraction,
+    PreciseFraction,
     Seconds,
     Number,
     Count,
 }
 
 impl Unit {
-    fn show(self, value: f64) -> String {
+    pub(crate) fn show(self, value: f64) -> String {
         match self {
             _ if value.is_nan() => "-".to_owned(),
             Self::Seconds if value.is_infinite() => "never".to_owned(),
             Self::Fraction => format!("{:.1}%", 100.0 * value),
+            Self::PreciseFraction => format!("{:.3}%", 100.0 * value),
             Self::Seconds if value < 100.0 => format!("{value:.2} s"),
             Self::Seconds => format!("{value:.0} s"),
             Self::Number => format!("{value:.2}"),
@@ -91,7 +93,7 @@ impl fmt::Display for Row {
 }
 
 /// The mean, or NaN without values.
-pub(super) fn mean(values: impl IntoIterator<Item = f64>) -> f64 {
+pub(crate) fn mean(values: impl IntoIterator<Item = f64>) -> f64 {
     let (sum, count) = values
         .into_iter()
         .fold((0.0, 0.0), |(sum, count), value| (sum + value, count + 1.0));
@@ -100,7 +102,7 @@ pub(super) fn mean(values: impl IntoIterator<Item = f64>) -> f64 {
 
 /// The smallest value above which lies less than the fraction `1 - q`, or NaN without values. The median of two values is
 /// the larger one.
-pub(super) fn quantile(values: impl IntoIterator<Item = f64>, q: f64) -> f64 {
+pub(crate) fn quantile(values: impl IntoIterator<Item = f64>, q: f64) -> f64 {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);
     let at = (q * values.len() as f64) as usize;

@@ -82,7 +82,8 @@ pub(super) struct Trace {
     pods: Vec<Pod>,
 }
 
-fn read_rows<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>, String> {
+/// Reads a CSV file, which may be compressed with gzip.
+pub(crate) fn read_rows<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>, String> {
     let invalid = |why: &dyn std::error::Error| {
         format!("--data: {}: {why}; see testnet/README.md", path.display())
     };
