@@ -1,0 +1,105 @@
+//! Version 9 of the messages: measurements, resizing and sleep.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_placement::sizing::{Latencies, RequestCounts};
+use starling_wire::jobs::JobMessage;
+use starling_wire::replicas::JobReplica;
+use starling_wire::sizing::SizingMessage as M;
+use starling_wire::sizing::{
+    AUTO_MEMORY, Bounds, Calibration, Forecast, SizingReplica, Traffic, UsageReport,
+};
+use starling_wire::{PerformanceTarget, Sizing, Time};
+
+use super::{claim_of, copy, node, spec, task};
+
+fn sizing(target: PerformanceTarget) -> Sizing {
+    let mut sizing = Sizing::default();
+    (sizing.target, sizing.count) = (Some(target), Some(Bounds::new(2, Some(8))));
+    (sizing.cpu, sizing.memory) = (Some(Bounds::new(100, Some(4_000))), Some(AUTO_MEMORY));
+    (sizing.sleep_after_ms, sizing.total, sizing.pipe) = (Some(900_000), Some(1_200), true);
+    (sizing.file, sizing.pinned) = (Some("in.tar".into()), Some(3));
+    (sizing.since, sizing.changed) = (Some(Time(5)), Some(Time(6)));
+    sizing
+}
+
+/// One sample of each message.
+pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
+    let (job, size, mut sized) = (task(0).job, spec().need, spec());
+    Arc::make_mut(&mut sized).sizing = sizing(PerformanceTarget::P95(200_000));
+    let (mut counts, mut latencies) = (RequestCounts::default(), Latencies::default());
+    (counts.arrived, counts.done, counts.slow) = (9, 7, 1);
+    (counts.overdue, counts.connections, counts.open) = (2, 4, 3);
+    latencies.record(Duration::from_millis(20));
+    let report = UsageReport {
+        index: 1,
+        epoch: 7,
+        size,
+        seq: 3,
+        spare: 500,
+        wanted: Some(size),
+        at: Time(8),
+        cpu_ms: 1_500,
+        memory: 1 << 20,
+        progress: 4_000,
+        counts,
+        latencies: latencies.clone(),
+        sources: vec![node(2)],
+        forecast: Some(Forecast {
+            left_ms: 60_000,
+            work_ms: 90_000,
+            is_missed: true,
+        }),
+    };
+    let replica = SizingReplica {
+        settings: Some(sizing(PerformanceTarget::Rate(500_000))),
+        slots: 5,
+        calibration: Calibration {
+            version: (2, 3),
+            margin: 1_500,
+            knee: 1_000_000,
+            cost_us: 21_000,
+        },
+    };
+    let items = vec![JobReplica {
+        sizing: Some(Box::new(replica)),
+        ..copy()
+    }];
+    let all = [
+        (
+            "traffic",
+            M::Traffic(vec![Traffic::new(task(1), 7, counts, latencies)]),
+        ),
+        (
+            "task-usage",
+            M::Usage {
+                job,
+                changed: Some(Time(6)),
+                items: vec![report],
+            },
+        ),
+        (
+            "resize",
+            M::Resize {
+                task: task(1),
+                epoch: 7,
+                seq: 4,
+                size,
+            },
+        ),
+        (
+            "sizing-settings",
+            M::Settings(job, sizing(PerformanceTarget::Finish(7_200_000))),
+        ),
+        ("wake", M::Wake(job)),
+    ];
+    let others = [
+        ("claim-sized", claim_of(sized)),
+        ("copy-sized", JobMessage::Copy { seq: 1, items }),
+    ];
+    all.into_iter()
+        .map(|(name, message)| (name, message.into()))
+        .chain(others)
+        .collect()
+}
