@@ -174,6 +174,7 @@ impl JobSpec {
             (is_rate && !is_measured, "progress", "`rate` is measured by progress, which the job does not report", "add `progress` with the `metric` that counts completed work, or with `pipe = true` if a process writes to $STARLING_PROGRESS"),
             (sizing.pipe && !is_process, "progress.pipe", "only processes have the progress pipe", "use `progress.metric`"),
             (is_finish && self.restart == Restart::Always, "target", "a service does not finish", "use `p95` or `rate`, or omit `restart`"),
+            (is_finish && (self.sharing.gang || self.vm.is_some()), "target", "a gang or a virtual machine cannot be resized to meet a deadline", "omit `target`"),
             (is_finish && sizing.cpu.is_none(), "cpu", "`finish` is met by changing the CPU of tasks, which is fixed", "omit `cpu`, or specify `auto` or a range"),
             (sizing.count.is_some() && !is_p95 && !is_rate, "target", "a range in `count` needs a target by which tasks are added", "add `target` with `p95` or `rate`, or specify one number"),
             (resizes && self.vm.is_some(), "cpu", "a virtual machine cannot be resized", "specify numbers for `cpu` and `memory`; a range in `count` scales it"),
