@@ -61,6 +61,9 @@ pub(crate) struct Args {
     /// Number of seeds to average; `faults` uses three times as many
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     seeds: u32,
+    /// Use other seeds and other parts of the data, for work on the controllers
+    #[arg(long)]
+    tune: bool,
     /// Directory of measured data sets; without it, the inputs are generated
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -77,7 +80,8 @@ pub(crate) struct Args {
 
 impl Args {
     fn seeds(&self, times: u32) -> Range<u64> {
-        u64::from(self.seed)..u64::from(self.seed) + u64::from(self.seeds * times)
+        let first = u64::from(self.seed) + 1_000 * u64::from(self.tune);
+        first..first + u64::from(self.seeds * times)
     }
 
     fn selects(&self, case: &str) -> bool {
@@ -125,7 +129,7 @@ fn run(args: &Args) -> Result<ExitCode, String> {
         let Some(path) = &args.json else {
             return Ok(());
         };
-        let all = json!({ "quick": args.quick, "seed": args.seed, "seeds": args.seeds, "parts": parts, "failures": failures });
+        let all = json!({ "quick": args.quick, "seed": args.seed, "seeds": args.seeds, "tune": args.tune, "parts": parts, "failures": failures });
         std::fs::write(path, format!("{all:#}\n"))
             .map_err(|why| format!("--json: {}: {why}", path.display()))
     };
@@ -189,16 +193,25 @@ enum Failure {
 
 fn measure(part: Part, args: &Args, data: Option<&Path>) -> Result<Table, Failure> {
     let loads = || {
-        data.map_or_else(|| Ok(Loads::generate()), Loads::read)
-            .map_err(Failure::Input)
+        data.map_or_else(
+            || Ok(Loads::generate()),
+            |data| Loads::read(data, args.tune),
+        )
+        .map_err(Failure::Input)
     };
     let curves = || {
-        data.map_or_else(|| Ok(Curves::generate()), Curves::read)
-            .map_err(Failure::Input)
+        data.map_or_else(
+            || Ok(Curves::generate()),
+            |data| Curves::read(data, args.tune),
+        )
+        .map_err(Failure::Input)
     };
     let arrays = || {
-        data.map_or_else(|| Ok(Arrays::generate()), Arrays::read)
-            .map_err(Failure::Input)
+        data.map_or_else(
+            || Ok(Arrays::generate()),
+            |data| Arrays::read(data, args.tune),
+        )
+        .map_err(Failure::Input)
     };
     let table = match part {
         Part::Day => service::day(args, &loads()?),

@@ -12,7 +12,7 @@ use super::service::{Case, Fault, PEAK, Served, TICK, TICKS_PER_MINUTE};
 /// The least number of tasks.
 const MIN_TASKS: usize = 2;
 /// Tasks are resized in steps of this many cores, as by the engine.
-const STEP: f64 = 0.1;
+const STEP: f64 = 0.01;
 
 struct Task {
     id: usize,
@@ -295,7 +295,7 @@ impl Calibration {
         };
         let load = rate * case.app.cpu;
         let (mut too_low, mut enough) = (load, (1.5 * load + 4.0, f64::INFINITY));
-        while enough.0 - too_low > STEP / 2.0 {
+        while enough.0 - too_low > 0.05 {
             let capacity = f64::midpoint(too_low, enough.0);
             let calibration = Self {
                 task_size,

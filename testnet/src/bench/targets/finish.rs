@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand_chacha::ChaCha12Rng;
 use starling_engine::EventKind;
-use starling_placement::sizing::Bounds;
+use starling_placement::sizing::{Bounds, cores};
 use starling_sim::load::{Drift, Program, Workload};
 use starling_testnet::truth::log_normal;
 use starling_wire::{JobId, TaskId};
@@ -20,8 +20,8 @@ use super::table::{Bound, STARLING, Table, Unit, mean, share};
 const PERIOD: f64 = 10.0;
 /// A task's run time with 8 cores and without interference, in seconds.
 const WORK: f64 = 1_200.0;
-/// The range of a task's size in tenths of a core, which is the engine's step.
-const SIZES: std::ops::RangeInclusive<u32> = 5..=80;
+/// The range of a task's size in millicores.
+const SIZES: (u32, u32) = (500, 8_000);
 
 /// A job of one task.
 struct Batch {
@@ -82,25 +82,31 @@ impl Batch {
 
     /// The smallest size that meets the deadline.
     fn best_size(&self) -> f64 {
-        sizes()
-            .find(|cores| self.run(*cores) <= self.deadline)
-            .unwrap_or(8.0)
+        least_size(|cores| self.run(cores) <= self.deadline)
     }
 
     /// The smallest size that is expected to be 50% faster than needed, or within 3% of the greatest speed.
     fn predicted_size(&self) -> f64 {
         let needed = 1.5 * self.expected.remaining(0, 0.0) / self.deadline;
-        let best = sizes()
-            .map(|cores| self.expected.speed(cores))
+        let best = self
+            .expected
+            .curve
+            .iter()
+            .map(|point| point.1)
             .fold(0.0, f64::max);
-        sizes()
-            .find(|cores| self.expected.speed(*cores) >= needed.min(0.97 * best))
-            .unwrap_or(8.0)
+        least_size(|cores| self.expected.speed(cores) >= needed.min(0.97 * best))
     }
 }
 
-fn sizes() -> impl Iterator<Item = f64> {
-    SIZES.map(|tenths| f64::from(tenths) / 10.0)
+/// The smallest size that is enough, in the engine's steps of a hundredth of a core, or else the greatest size.
+fn least_size(is_enough: impl Fn(f64) -> bool) -> f64 {
+    let first = |from: u32, step| {
+        (from..=SIZES.1)
+            .step_by(step)
+            .find(|size| is_enough(cores(*size)))
+    };
+    let size = first(SIZES.0, 250).and_then(|coarse| first(SIZES.0.max(coarse - 250), 10));
+    cores(size.unwrap_or(SIZES.1))
 }
 
 /// The outcome of a job. Times are in seconds after its submission.
@@ -130,7 +136,7 @@ fn run_batches(jobs: &[Batch], seed: u64, args: &Args) -> Result<Vec<Outcome>, S
         for (at, job) in jobs.iter().enumerate().skip(submitted.len()).take(10) {
             let (name, workload) = (format!("job{at}"), Workload::compute(job.program.clone()));
             let mut spec = cluster::spec(&workload, &name);
-            let cpu = Bounds::new(SIZES.start() * 100, Some(SIZES.end() * 100));
+            let cpu = Bounds::new(SIZES.0, Some(SIZES.1));
             spec.set_sizing(cluster::deadline(job.deadline, cpu));
             cluster.world.set_workload(&name, workload);
             let now = cluster.now();

@@ -1,7 +1,7 @@
 //! Loads, scale-up curves and task durations, from public data sets or else generated.
 //!
-//! The data sets are listed in testnet/README.md, and are not distributed with Starling. The controllers were designed
-//! with other parts of them than those that are used here.
+//! The data sets are listed in testnet/README.md, and are not distributed with Starling. With `tune`, other
+//! parts of them are read than those of the reported results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::f64::consts::TAU;
@@ -62,7 +62,7 @@ pub(super) struct Loads {
 
 impl Loads {
     /// Reads Huawei's serverless trace (Joosen et al., "How Does It Function?", SoCC 2023).
-    pub(super) fn read(data: &Path) -> Result<Self, String> {
+    pub(super) fn read(data: &Path, tune: bool) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct Minute {
             time: usize,
@@ -77,16 +77,26 @@ impl Loads {
                 .or_insert_with(|| vec![0.0; DAY]);
             day[row.time / 60 % DAY] = row.calls.unwrap_or(0.0);
         }
-        let (Some(day), Some(bursts)) = (functions.get(&150), functions.get(&100)) else {
+        let (daily, first) = if tune {
+            (161, DAY / 4)
+        } else {
+            (150, DAY * 3 / 4)
+        };
+        let (Some(day), Some(bursts)) = (functions.get(&daily), functions.get(&100)) else {
             return Err(incomplete(&path));
         };
-        let (day, bursts) = (day.clone(), bursts[DAY * 3 / 4..].to_vec());
+        let (day, bursts) = (day.clone(), bursts[first..][..DAY / 4].to_vec());
         let mut busiest: Vec<Vec<f64>> = functions.into_values().collect();
         busiest.sort_by_cached_key(|day| std::cmp::Reverse(day.iter().sum::<f64>() as u64));
         Ok(Self {
             day,
             bursts,
-            services: busiest.into_iter().take(60).skip(1).step_by(2).collect(),
+            services: busiest
+                .into_iter()
+                .take(60)
+                .skip(usize::from(!tune))
+                .step_by(2)
+                .collect(),
         })
     }
 
@@ -112,7 +122,7 @@ pub(super) struct Curves(pub(super) Vec<Vec<[f64; 3]>>);
 
 impl Curves {
     /// Reads the Lumos data set of Hadoop and Spark jobs on cloud machines.
-    pub(super) fn read(data: &Path) -> Result<Self, String> {
+    pub(super) fn read(data: &Path, tune: bool) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct Run {
             family: String,
@@ -125,7 +135,11 @@ impl Curves {
         let path = data.join("dev/lumos_runtime.csv");
         let runs: Vec<Run> = read_rows(&path)?;
         let families: BTreeSet<&str> = runs.iter().map(|run| &*run.family).collect();
-        let families: Vec<&str> = families.into_iter().skip(1).step_by(2).collect();
+        let families: Vec<&str> = families
+            .into_iter()
+            .skip(usize::from(!tune))
+            .step_by(2)
+            .collect();
         let mut programs: BTreeMap<&str, BTreeMap<_, [f64; 3]>> = BTreeMap::new();
         for run in runs.iter().filter(|run| families.contains(&&*run.family)) {
             if let Some(at) = [2, 4, 8].iter().position(|cpus| *cpus == run.vcpu) {
@@ -162,8 +176,8 @@ impl Curves {
 pub(super) struct Arrays(pub(super) Vec<Vec<f64>>);
 
 impl Arrays {
-    /// Reads the second half of a sample of Google's cluster trace.
-    pub(super) fn read(data: &Path) -> Result<Self, String> {
+    /// Reads half of a sample of Google's cluster trace.
+    pub(super) fn read(data: &Path, tune: bool) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct Job {
             task_durations_s: String,
@@ -176,7 +190,11 @@ impl Arrays {
                 .flat_map(str::parse)
                 .collect()
         };
-        let mut jobs: Vec<Vec<f64>> = jobs[jobs.len() / 2..].iter().map(durations).collect();
+        let (first, second) = jobs.split_at(jobs.len() / 2);
+        let mut jobs: Vec<Vec<f64>> = if tune { first } else { second }
+            .iter()
+            .map(durations)
+            .collect();
         jobs.retain(|tasks| (10..=500).contains(&tasks.len()) && peak(tasks) > 0.0);
         if jobs.is_empty() {
             return Err(incomplete(&path));

@@ -196,7 +196,7 @@ async fn run(
         }
     }
     let (client, work) = (fleet.members[0].client.clone(), dir.path().join("work"));
-    submit(&fleet.members[OWNER].client, service).await?;
+    let service = submit(&fleet.members[OWNER].client, service).await?;
     let is_served = async {
         while fetch(ingress, Instant::now()).await.is_none() {
             sleep(Duration::from_millis(100)).await;
@@ -220,7 +220,7 @@ async fn run(
         let (mut sizes, mut early_work) = (Vec::new(), 0.0);
         for window in 0..rates.len() {
             sleep_until(at(window as f64 + 0.5)).await;
-            sizes.push(sizes_of_replicas(&client).await);
+            sizes.push(sizes_of_replicas(&client, &service).await);
             if case.kills_owner && window == 2 * step {
                 fleet.kill(OWNER, false);
             }
@@ -266,16 +266,16 @@ async fn run(
 }
 
 /// The cores that each of the service's tasks reserves, unless the cluster does not answer within half a window.
-async fn sizes_of_replicas(client: &Client) -> Option<Vec<f64>> {
-    let nodes = timeout(Duration::from_secs_f64(WINDOW / 2.0), client.residents())
-        .await
-        .ok()?
-        .ok()?;
-    let tasks = nodes.items.iter().flat_map(|node| &node.tasks);
-    let replicas = tasks.filter(|task| task.name.starts_with(NAME));
+async fn sizes_of_replicas(client: &Client, job: &str) -> Option<Vec<f64>> {
+    let answer = timeout(
+        Duration::from_secs_f64(WINDOW / 2.0),
+        client.job_performance(job),
+    );
+    let tasks = answer.await.ok()?.ok()?.tasks;
     Some(
-        replicas
-            .map(|task| f64::from(task.cpu_millis.unwrap_or(0)) / 1e3)
+        tasks
+            .iter()
+            .map(|task| f64::from(task.reserved.cpu_millis) / 1e3)
             .collect(),
     )
 }

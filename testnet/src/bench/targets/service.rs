@@ -337,7 +337,10 @@ pub(super) fn day(args: &Args, loads: &Loads) -> Result<Table, String> {
 }
 
 pub(super) fn steps(args: &Args) -> Result<Table, String> {
-    let levels = [10, 10, 20, 10, 40, 20, 30, 10, 30, 40, 10, 20];
+    let mut levels = [10, 10, 20, 10, 40, 20, 30, 10, 30, 40, 10, 20];
+    if args.tune {
+        levels.reverse();
+    }
     let rates = levels.map(|level| [f64::from(level); 15 * TICKS_PER_MINUTE]);
     measure(args, rates.as_flattened(), (0.98, 1.25))
 }
