@@ -17,11 +17,13 @@ const SATURATED: f64 = 0.8;
 const UTILISATION: f64 = 0.7;
 /// A task is not shrunk in this last part of its work, because programs read ahead of what they have processed.
 const TAIL: f64 = 0.1;
+/// A task with less than this part of its best speed is a straggler.
+const STRAGGLING: f64 = 0.45;
 
 /// Sizes one task from its progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DeadlineController {
-    /// The part of the work that is done per second and core. `best` is its highest value.
+    /// The part of the work that is done per second and core. `best` is its highest value, scaled to the present size.
     level: Option<f64>,
     best: f64,
     /// The part of the work that is left.
@@ -35,8 +37,11 @@ pub struct DeadlineController {
 impl DeadlineController {
     /// Adds a period of `seconds`, in which the task advanced from the part `from` of its work to `to`.
     pub fn observe(&mut self, seconds: f64, (from, to): (f64, f64), size: f64, used: f64) {
+        let before = self.had.max(1.0);
         // A task also gets idle CPU beyond its size.
         (self.left, self.had, self.used) = ((1.0 - to).max(0.0), size.max(used), used);
+        // Beyond one core, a larger task does less per core. That is no sign of a straggler.
+        self.best *= libm::sqrt(before / self.had.max(1.0));
         let level = (to - from).max(0.0) / (seconds * self.had);
         if !level.is_finite() || self.left == 0.0 || (self.level.is_none() && level == 0.0) {
             return;
@@ -84,9 +89,11 @@ impl DeadlineController {
         Some(self.left / (self.level? * cores))
     }
 
-    /// The core-seconds of the whole task at the best speed that it has had.
+    /// The core-seconds that the whole task would need if it started again. Only a task that has lost much of its best
+    /// speed is expected to regain it, because phases and noise cause smaller changes.
     pub fn work(&self) -> f64 {
-        1.0 / self.best
+        let usual = self.level.filter(|level| *level > STRAGGLING * self.best);
+        1.0 / usual.unwrap_or(self.best)
     }
 
     /// Records whether the forecast of a period was late although the task could not grow.
@@ -192,6 +199,21 @@ mod tests {
         let (seconds, cost, missed) = run(1.0, 100.0);
         assert!(missed.is_some_and(|at| at < 25.0), "{missed:?}");
         assert!(cost < 1.5 * seconds, "{cost}");
+    }
+
+    #[test]
+    fn only_a_straggler_is_expected_to_be_faster_after_a_restart() {
+        // The gain from a restart, for a task that did 0.1% per second on one core, and then has this size and speed.
+        let gain = |size: f64, speed: f64| {
+            let mut controller = DeadlineController::default();
+            controller.observe(10.0, (0.0, 0.01), 1.0, 1.0);
+            for _ in 0..30 {
+                controller.observe(10.0, (0.0, 0.01 * speed), size, size);
+            }
+            size / (0.001 * speed) / controller.work()
+        };
+        assert!(gain(8.0, 2.5) < 1.05 && gain(1.0, 0.7) < 1.05);
+        assert!(gain(1.0, 0.25) > 3.9);
     }
 
     #[test]

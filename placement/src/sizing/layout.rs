@@ -133,7 +133,11 @@ pub fn adjust(replicas: &[Replica], need: &Requirement, limits: &Limits) -> Adju
 impl Layout<'_> {
     /// The size at which a task reaches its knee. A task that also waits needs some slack in order to use that much.
     fn full_size(&self) -> f64 {
-        let size = |knee: f64| (knee / 0.7).min(libm::ceil(knee - 0.05).max(1.0)).max(knee);
+        let size = |knee: f64| {
+            (knee / 0.85)
+                .min(libm::ceil(knee - 0.05).max(1.0))
+                .max(knee)
+        };
         self.need.knee.map_or(f64::INFINITY, size)
     }
 
@@ -141,9 +145,10 @@ impl Layout<'_> {
         self.limits.cpu.limit(millis(self.full_size()))
     }
 
+    /// The size below which single requests are slow. It may be above the knee.
     fn smallest(&self, speed: f64) -> u32 {
         let size = millis((self.need.least / speed).min(1.0));
-        self.limits.cpu.limit(size).min(self.largest())
+        self.limits.cpu.limit(size)
     }
 
     /// The capacity of a task, in cores of the fastest platform.
@@ -167,9 +172,14 @@ impl Layout<'_> {
     /// Grows one replica by at most `by`. Returns its growth.
     fn enlarge(&mut self, at: usize, by: u32) -> u32 {
         let Replica {
-            size, spare, host, ..
+            size,
+            spare,
+            host,
+            speed,
+            ..
         } = self.replicas[at];
-        let by = by.min(spare).min(self.largest().saturating_sub(size));
+        let most = self.largest().max(self.smallest(speed));
+        let by = by.min(spare).min(most.saturating_sub(size));
         self.replicas[at].size += by;
         for beside in self
             .replicas
@@ -242,10 +252,10 @@ impl Layout<'_> {
 
     /// Gives back capacity above `peak`, slowest node first. Returns the position of a replica to remove.
     fn shrink(&mut self, peak: f64) -> Option<usize> {
-        let largest = self.largest();
-        self.replicas
-            .iter_mut()
-            .for_each(|it| it.size = it.size.min(largest));
+        for at in 0..self.replicas.len() {
+            let Replica { size, speed, .. } = self.replicas[at];
+            self.replicas[at].size = size.min(self.largest().max(self.smallest(speed)));
+        }
         let capacity = self.capacity();
         let surplus = capacity - (1.0 + TOLERANCE) * peak;
         let has_spare_task = self.replicas.len() > self.limits.count.min as usize;

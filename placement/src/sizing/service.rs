@@ -8,7 +8,7 @@ const PERIOD: f64 = ServiceController::PERIOD.as_secs_f64();
 /// Capacity is given back when it was not needed in this many steps (a minute).
 const HOLD_STEPS: usize = 30;
 /// Time constants of the averages of the arrival rate and of the cost of a request, in seconds.
-const RATE_MEMORY: f64 = 30.0;
+const RATE_MEMORY: f64 = 15.0;
 const COST_MEMORY: f64 = 60.0;
 /// Seconds in which overdue requests are to be worked off.
 const CATCH_UP: f64 = 10.0;
@@ -16,10 +16,12 @@ const CATCH_UP: f64 = 10.0;
 const MIN_WINDOW: f64 = 10.0;
 const MIN_REQUESTS: f64 = 20.0;
 const MAX_WINDOW: f64 = 60.0;
-/// The margin rises by this after a missed window, and settles where [`MISS_RATE`] of the windows are missed.
+/// The margin rises by this after a missed window.
 const MARGIN_STEP: f64 = 0.15;
-const MISS_RATE: f64 = 0.02;
-const MIN_MARGIN: f64 = 0.25;
+/// It falls by this after a window that is met. If the tasks were busy it also rises by the share of slow requests, so
+/// that it settles where about this share is slow, before windows are missed.
+const MARGIN_DECAY: f64 = 0.004;
+const MIN_MARGIN: f64 = 0.3;
 const MAX_MARGIN: f64 = 4.0;
 /// Number of missed windows with ample capacity after which more CPU is known not to help.
 const FUTILE_WINDOWS: u32 = 6;
@@ -27,6 +29,15 @@ const FUTILE_WINDOWS: u32 = 6;
 const RETRY_AFTER: f64 = 1_800.0;
 /// A task that falls behind while it uses less than this part of its size cannot use more.
 const SATURATED: f64 = 0.7;
+/// The same once a knee is known. A task near its knee is slowed by its size too, so a weaker test would lower the knee
+/// again and again.
+const IDLE: f64 = 0.5;
+/// Use above the knee raises it by a tenth of the difference, and by half if it is this many times the knee.
+const FAR_ABOVE: f64 = 1.4;
+/// The load exceeds the ready tasks if it is more than this part of their capacity.
+const OVERLOADED: f64 = 0.95;
+/// A task is large enough for an average request to compute for at most this part of the target.
+const COMPUTE_SHARE: f64 = 0.2;
 /// The least knee in cores.
 const MIN_KNEE: f64 = 0.0005;
 
@@ -102,14 +113,18 @@ struct Window {
     usable: f64,
     /// Whether the required capacity was not available.
     is_short: bool,
+    /// Whether the load exceeded the ready tasks, as it does after a jump until new tasks have started.
+    is_overloaded: bool,
 }
 
 /// A run of missed windows.
 #[derive(Clone, Copy, Debug, Default)]
 struct Streak {
     seconds: f64,
-    /// The number of tasks and the cores used in its first window.
-    first: (usize, f64),
+    /// The number of tasks, the cores used and the usable cores in its first window.
+    first: (usize, f64, f64),
+    /// Whether its latest window was overloaded. The queues are then worked off in the next one.
+    was_overloaded: bool,
     /// Number of the latest windows that were missed with ample capacity.
     futile: u32,
 }
@@ -235,6 +250,9 @@ impl ServiceController {
             .iter()
             .map(|(_, task)| task.size.min(knee) * PERIOD)
             .sum::<f64>();
+        let capacity = tasks.iter().map(|(_, it)| it.size.min(knee) * it.speed);
+        window.is_overloaded |= matches!(self.goal, Goal::Latency(_))
+            && self.rate * self.tuning.cost.unwrap_or(0.0) > OVERLOADED * capacity.sum::<f64>();
         self.judge(tasks.len(), overdue);
         let overdue = if self.is_futile() { 0.0 } else { overdue };
         self.requirement(overdue, if is_idle { work } else { 0.0 })
@@ -275,9 +293,11 @@ impl ServiceController {
             };
             let knee = self.tuning.knee.unwrap_or(f64::INFINITY);
             if periods.len() == 3 && !self.is_futile() {
+                let idle_below = if knee.is_finite() { IDLE } else { SATURATED };
                 if used > knee {
-                    self.tuning.knee = Some(f64::midpoint(knee, used));
-                } else if is_behind && used < SATURATED * periods[0].size.min(knee) {
+                    let weight = if used > FAR_ABOVE * knee { 0.5 } else { 0.1 };
+                    self.tuning.knee = Some(knee + weight * (used - knee));
+                } else if is_behind && used < idle_below * periods[0].size.min(knee) {
                     self.tuning.knee = Some(used.max(MIN_KNEE));
                 }
             }
@@ -304,20 +324,20 @@ impl ServiceController {
             Goal::Latency(_) => window.slow.max(overdue) > (0.05 * window.arrived).max(1.0),
             Goal::Rate(_) => window.done + 1.0 < 0.98 * window.arrived,
         };
+        let is_busy = window.used > SATURATED * window.usable;
         if !is_missed {
-            let step = if window.arrived > 0.0 {
-                MARGIN_STEP * MISS_RATE
-            } else {
-                0.0
-            };
-            self.tuning.margin = (self.tuning.margin - step).max(MIN_MARGIN);
+            if window.arrived > 0.0 {
+                let slow = f64::from(is_busy) * (window.slow / window.arrived).min(0.05);
+                self.tuning.margin =
+                    (self.tuning.margin + slow - MARGIN_DECAY).clamp(MIN_MARGIN, MAX_MARGIN);
+            }
             (self.streak, self.proven) = (None, self.tuning);
             return;
         }
-        let used = window.used / window.seconds;
+        let (used, usable) = (window.used / window.seconds, window.usable / window.seconds);
         let was_futile = self.is_futile();
         let streak = self.streak.get_or_insert(Streak {
-            first: (tasks, used),
+            first: (tasks, used, usable),
             ..Streak::default()
         });
         let retries = libm::floor((streak.seconds + window.seconds) / RETRY_AFTER)
@@ -326,22 +346,27 @@ impl ServiceController {
         streak.seconds += window.seconds;
         if was_futile {
             if retries {
-                (streak.futile, streak.first) = (0, (tasks, used));
+                (streak.futile, streak.first) = (0, (tasks, used, usable));
             }
             return;
         }
-        let is_busy = window.used > SATURATED * window.usable;
+
         let has_doubled_in_vain = tasks >= 2 * streak.first.0.max(1) && used < 1.1 * streak.first.1;
-        let is_ample = has_doubled_in_vain || (self.tuning.margin >= MAX_MARGIN && !is_busy);
+        let has_grown_idle = usable > 1.5 * streak.first.2 && used < IDLE * usable;
+        let is_ample =
+            has_doubled_in_vain || has_grown_idle || (self.tuning.margin >= MAX_MARGIN && !is_busy);
         streak.futile = if is_ample { streak.futile + 1 } else { 0 };
-        // A larger margin does not cure a shortage. For idle tasks the question is settled sooner.
+        let was_overloaded = std::mem::replace(&mut streak.was_overloaded, window.is_overloaded);
+        // A larger margin does not cure a shortage, and hardly a jump in the load. For idle tasks the question is settled
+        // sooner.
         let steps = match (is_repeated, is_busy) {
+            _ if is_ample => 0.0,
             (true, true) if window.is_short => 0.0,
+            _ if window.is_overloaded || was_overloaded => 0.3,
             (true, false) => 2.0,
             _ => 1.0,
         };
-        self.tuning.margin =
-            (self.tuning.margin + steps * MARGIN_STEP * (1.0 - MISS_RATE)).min(MAX_MARGIN);
+        self.tuning.margin = (self.tuning.margin + steps * MARGIN_STEP).min(MAX_MARGIN);
         if self.is_futile() {
             self.tuning = self.proven();
         }
@@ -356,13 +381,15 @@ impl ServiceController {
         if self.peaks.len() == HOLD_STEPS {
             self.peaks.pop_front();
         }
-        self.peaks.push_back((cores, load));
-        let peak = self.peaks.iter().fold((0.0_f64, 0.0_f64), |peak, it| {
+        // The capacity for a backlog is not kept when that is gone.
+        self.peaks
+            .push_back(((load + bursts).max(background), load));
+        let peak = self.peaks.iter().fold((cores, load), |peak, it| {
             (peak.0.max(it.0), peak.1.max(it.1))
         });
         let least = match (self.goal, cost) {
-            (Goal::Latency(target), Some(cost)) => 4.0 * cost / target,
-            _ => 0.1,
+            (Goal::Latency(target), Some(cost)) => cost / (COMPUTE_SHARE * target),
+            _ => knee.map_or(0.1, |knee| knee.min(0.1)),
         };
         Requirement {
             rate: self.rate,
@@ -418,6 +445,30 @@ mod tests {
         );
         controller.interrupt();
         assert_eq!(controller.step(&period(20.0, 20.0, 0.0)).peak, None);
+    }
+
+    #[test]
+    fn a_jump_in_the_load_hardly_raises_the_margin() {
+        let mut controller = steady();
+        let before = controller.tuning().margin;
+        for _ in 0..20 {
+            controller.step(&period(160.0, 80.0, 80.0));
+        }
+        let margin = controller.tuning().margin;
+        assert!(margin < before + 0.2, "{before} became {margin}");
+    }
+
+    #[test]
+    fn slow_requests_of_busy_tasks_raise_the_margin_before_a_window_is_missed() {
+        let margins = [0.0, 2.0].map(|slow| {
+            let mut controller = steady();
+            for _ in 0..60 {
+                controller.step(&period(60.0, 60.0, slow));
+            }
+            assert_eq!(controller.missed_for(), Some(0.0));
+            controller.tuning().margin
+        });
+        assert!(margins[0] < 1.5 && margins[1] > 1.7, "{margins:?}");
     }
 
     #[test]
