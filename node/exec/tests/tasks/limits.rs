@@ -322,7 +322,7 @@ pub(crate) async fn usage_is_measured_with_and_without_a_group() {
         assert!((20_000_000..100_000_000).contains(&task.memory), "{task:?}");
         assert!(task.cpu > Duration::ZERO && task.throttled.is_zero());
     }
-    // Tasks without sizing settings are left out of most samples.
+    // Tasks without sizing settings are omitted from most samples.
     usage_when(&mut sensor, &SizedJobs::new(), <[_]>::is_empty).await;
     assert_eq!(sensor.usage(&sized).len(), 2);
     world.finish().await;

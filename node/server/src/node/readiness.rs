@@ -12,7 +12,7 @@ use starling_exec::{ExecEvent, Executor as _, Executors};
 use starling_wire::{Epoch, Health, HealthCheck, JobSpec, Outcome, Readiness, TaskId, Transport};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::http_get;
 
@@ -155,6 +155,11 @@ const fn millis(millis: u32, usual: u32) -> Duration {
     Duration::from_millis(if millis == 0 { usual } else { millis } as u64)
 }
 
+/// The interval between the checks of a task that clients may have awaited since this time.
+fn startup_interval(since: Instant) -> Duration {
+    MIN_STARTUP_INTERVAL.max(since.elapsed() / 4)
+}
+
 impl Probe {
     async fn watch_readiness(self, ready: Readiness, events: mpsc::Sender<ExecEvent>) {
         let pause = Duration::from_millis(ready.interval_ms.into());
@@ -173,7 +178,7 @@ impl Probe {
                 }
             }
             awaited_since = awaited_since.filter(|_| !ready);
-            let early = awaited_since.map(|since| MIN_STARTUP_INTERVAL.max(since.elapsed() / 4));
+            let early = awaited_since.map(startup_interval);
             sleep(early.map_or(pause, |early| early.min(pause))).await;
         }
     }
@@ -194,16 +199,27 @@ impl Probe {
         if !report(reported).await {
             return;
         }
+        let mut awaited_since = self.target.is_urgent.then(Instant::now);
         loop {
             let starts = reported == Health::Starting && Instant::now() < starts_until;
-            sleep(match starts {
+            let interval = match starts {
                 true => millis(check.start_interval_ms, HEALTH_START_INTERVAL_MS),
                 false => millis(check.interval_ms, HEALTH_INTERVAL_MS),
-            })
-            .await;
-            match self.ask(within).await {
+            };
+            let due = Instant::now() + interval;
+            let has_passed = match awaited_since {
+                Some(since) => self.passes_early(since, due, within).await,
+                None => false,
+            };
+            let result = if has_passed {
+                Ok(())
+            } else {
+                sleep_until(due).await;
+                self.ask(within).await
+            };
+            match result {
                 Ok(()) => {
-                    failures = 0;
+                    (failures, awaited_since) = (0, None);
                     if reported != Health::Healthy && !report(Health::Healthy).await {
                         return;
                     }
@@ -221,6 +237,17 @@ impl Probe {
                 }
             }
         }
+    }
+
+    /// Whether a starting task passes an additional probe before the next regular one is `due`. Failures do not count.
+    async fn passes_early(&self, since: Instant, due: Instant, within: Duration) -> bool {
+        while Instant::now() + startup_interval(since) < due {
+            sleep(startup_interval(since)).await;
+            if self.ask(within).await.is_ok() {
+                return true;
+            }
+        }
+        false
     }
 
     /// Runs one probe. The error is a message for users.
