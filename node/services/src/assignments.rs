@@ -15,7 +15,7 @@ use crate::addresses::Range;
 use crate::endpoint::ServiceQuery;
 
 /// Maximum number of ports per service.
-const MAX_PORTS: usize = 64;
+pub(crate) const MAX_PORTS: usize = 64;
 /// How long a service without tasks still resolves. After that, its address can be reassigned if no other is free.
 const GRACE_PERIOD: Duration = Duration::from_mins(2);
 

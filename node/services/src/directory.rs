@@ -11,7 +11,7 @@ use starling_core::handle::Handle;
 use starling_engine::sizing::Traffic;
 use starling_exec::Executors;
 use starling_net::Net;
-use starling_wire::{JobId, NodeId, Transport};
+use starling_wire::{JobId, NodeId};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, timeout};
 
@@ -104,7 +104,6 @@ impl Directory {
         executors: Executors,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let local = LocalEndpoints::new(executors);
-        let watch = local.clone().watch(engine.clone());
         let shared = Shared {
             me: net.node(),
             net,
@@ -124,6 +123,7 @@ impl Directory {
         let directory = Self {
             shared: Arc::new(shared),
         };
+        let watch = directory.local().clone().watch(directory.clone());
         let follow = members::follow(directory.clone(), directory.shared.follows.subscribe());
         let both = async {
             tokio::join!(watch, follow);
@@ -133,7 +133,8 @@ impl Directory {
 
     /// Subscribes to the other members' endpoints, which arrive a few milliseconds later.
     pub fn follow(&self) {
-        self.shared.follows.send_replace(true);
+        let follows = &self.shared.follows;
+        follows.send_if_modified(|follows| !std::mem::replace(follows, true));
     }
 
     /// Like [`Directory::follow`], and reports the traffic of every placement with a target or `sleep_after`.
@@ -192,14 +193,7 @@ impl Directory {
         let places: Vec<_> = places
             .chain(sleepers.iter().map(|it| &it.endpoint))
             .collect();
-        let ports = places.iter().flat_map(|endpoint| {
-            [Transport::Tcp, Transport::Udp]
-                .into_iter()
-                .flat_map(|transport| {
-                    let ports = endpoint.ports(transport).iter();
-                    ports.map(move |port| (transport, *port))
-                })
-        });
+        let ports = places.iter().flat_map(|endpoint| endpoint.all_ports());
         (!places.is_empty()).then(|| ports.collect())
     }
 

@@ -85,7 +85,7 @@ impl Metering {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Sleeper {
-    /// The names and the declared ports of its tasks.
+    /// The names and the known ports of its tasks.
     pub endpoint: Endpoint,
     /// Number of task indices.
     pub(crate) count: u32,
@@ -127,6 +127,11 @@ impl Endpoint {
             || self.task.to_string(),
             |job| format!("{job}.{}", self.task.index),
         )
+    }
+
+    pub(crate) fn all_ports(&self) -> impl Iterator<Item = (Transport, u16)> {
+        let tcp = self.ports.iter().map(|port| (Transport::Tcp, *port));
+        tcp.chain(self.udp.iter().map(|port| (Transport::Udp, *port)))
     }
 
     pub(crate) fn set_ports(&mut self, ports: impl Iterator<Item = (Transport, u16)>) {

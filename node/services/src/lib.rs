@@ -41,6 +41,7 @@ mod proxies;
 mod proxy;
 mod reports;
 mod resolv_conf;
+mod seen_ports;
 mod segment;
 mod serve;
 mod splice;

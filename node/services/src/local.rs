@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use starling_core::caller::Caller;
-use starling_core::handle::Handle;
 use starling_core::task_port::{self, Port};
 use starling_engine::{Engine, JobState};
 use starling_exec::{Executors, shared_networks};
@@ -17,7 +16,9 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::directory::Directory;
 use crate::endpoint::{Endpoint, EndpointSet, Metering, ServiceQuery, Sleeper};
+use crate::seen_ports::SeenPorts;
 
 /// The shortest and the longest interval between checks for ready tasks. A change of a task causes an early check.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(100));
@@ -112,7 +113,8 @@ impl LocalEndpoints {
     }
 
     /// Polls the engine for ready tasks while there are subscribers. Never returns.
-    pub(crate) async fn watch(self, engine: Handle) {
+    pub(crate) async fn watch(self, directory: Directory) {
+        let (engine, mut seen) = (directory.engine(), SeenPorts::default());
         let (mut ports, mut changes) = (BTreeMap::new(), engine.task_changes());
         loop {
             if self.ready.receiver_count() == 0 {
@@ -122,7 +124,18 @@ impl LocalEndpoints {
                 continue;
             }
             let read = |engine: &Engine| (read_tasks(engine), read_owned(engine));
-            if let Ok((running, owned)) = engine.read(read).await {
+            if let Ok((running, mut owned)) = engine.read(read).await {
+                let containers = owned
+                    .sleepers
+                    .iter()
+                    .filter(|it| !it.endpoint.networks.is_empty());
+                let jobs: BTreeSet<JobId> = containers.map(Sleeper::job).collect();
+                let mut tasks = Vec::new();
+                if !jobs.is_empty() {
+                    directory.follow();
+                    tasks = directory.endpoints(|task| jobs.contains(&task.task.job));
+                }
+                seen.complete(&mut owned.sleepers, &tasks);
                 let ready = self.complete(running, owned, &mut ports).await;
                 self.forget_addresses(&ready);
                 self.ready.send_if_modified(|known| {
@@ -380,7 +393,7 @@ fn read_owned(engine: &Engine) -> EndpointSet {
         let mut endpoint = endpoint_of(&job.spec, (job.task_id(0), 0), 0);
         let ports = declared_ports(&job.spec);
         let ports = ports.map(|(transport, port)| (transport, service_port(&job.spec, port)));
-        endpoint.set_ports(ports.collect::<BTreeSet<_>>().into_iter());
+        endpoint.set_ports(ports);
         Sleeper {
             endpoint,
             count: job.tasks.len().try_into().unwrap_or(u32::MAX),

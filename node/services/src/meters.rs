@@ -257,11 +257,14 @@ impl PendingRequest {
 impl Drop for PendingRequest {
     fn drop(&mut self) {
         let (mut state, now) = (self.meters.lock(), Instant::now());
-        let recent = state.recent.entry(self.key.0.job).or_insert(Recent {
-            began: self.since,
-            current: Latencies::default(),
-            previous: None,
-        });
+        let recent = state
+            .recent
+            .entry(self.key.0.job)
+            .or_insert_with(|| Recent {
+                began: self.since,
+                current: Latencies::default(),
+                previous: None,
+            });
         recent.advance(now);
         recent.current.record(now - self.since);
         let meter = state.placements.get_mut(&self.key);

@@ -129,7 +129,7 @@ impl Segment {
         Some(address)
     }
 
-    /// Wakes a sleeping container whose ports this node has never seen, because no connection could reach its address.
+    /// Wakes a sleeping container whose ports are unknown, for example after its owners have restarted, because no connection could reach its address.
     async fn learn_ports(&self, query: &ServiceQuery, address: Ipv4Addr) {
         let directory = self.shared.proxies.directory();
         let mut wait = Wait::new(directory, PORTS_TIMEOUT);

@@ -14,7 +14,7 @@ use crate::containers::runtime::Runtime;
 use crate::partitions::wires;
 use crate::world::{SOON, World, until};
 
-const FLAGS: [&str; 4] = [
+pub(super) const FLAGS: [&str; 4] = [
     "--ingress",
     "--ingress-http=127.0.0.1:0",
     "--ingress-https=127.0.0.1:0",

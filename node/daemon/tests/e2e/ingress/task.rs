@@ -9,7 +9,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-/// The environment variable with the port.
+/// The environment variable with the port, unless the port is dynamic.
 pub(super) const PORT: &str = "INGRESS_TEST_PORT";
 /// A path whose requests take 0.3 seconds.
 pub(super) const SLOW: &str = "/slow";
@@ -44,7 +44,7 @@ async fn answer(mut request: Request) -> Response {
 #[ignore = "is run by tasks of other tests"]
 async fn answers() {
     // The variable is unset if this is run as an ordinary ignored test.
-    let Ok(port) = std::env::var(PORT) else {
+    let Ok(port) = std::env::var(PORT).or_else(|_| std::env::var("STARLING_PORT")) else {
         return;
     };
     let address = format!("127.0.0.1:{port}");
