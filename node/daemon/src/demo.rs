@@ -1,10 +1,13 @@
 //! `starling demo`: a cluster of real daemons on this machine hashes files and loses a node halfway. Every result is
-//! checked against a direct computation.
+//! checked against a direct computation. Then a service holds a latency target.
 
 mod digest;
+mod server;
 mod show;
+mod target;
 mod watch;
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -18,6 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cli::DemoArgs;
 use digest::Plan;
 pub(crate) use digest::digest_task;
+pub(crate) use server::serve;
 use watch::Watch;
 
 /// The node that accepts the jobs. It is never killed.
@@ -31,7 +35,7 @@ fn failed(error: &dyn std::error::Error) -> CliError {
     CliError::Other(report(error))
 }
 
-pub(crate) fn demo(args: DemoArgs) -> Result<ExitCode, CliError> {
+pub(crate) fn demo(args: DemoArgs, load: Duration) -> Result<ExitCode, CliError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -63,12 +67,10 @@ pub(crate) fn demo(args: DemoArgs) -> Result<ExitCode, CliError> {
         })?;
         let plan = Plan::make(&args, root.path()).map_err(CliError::Other)?;
         show::heading(&plan, &args);
+        let ingress = target::ingress_address()?;
         let started = Instant::now();
         let mut fleet = tokio::select! {
-            // The demo starts no virtual machines, and probing for QEMU can take each daemon seconds.
-            fleet = Fleet::start(&exe, root.path(), args.nodes as usize, &["--no-vms"]) => {
-                fleet.map_err(|error| failed(&error))?
-            }
+            fleet = start(&exe, root.path(), args.nodes as usize, ingress) => fleet?,
             () = &mut interrupted => return Ok(ExitCode::from(130)),
         };
         show::line(&format!(
@@ -79,8 +81,14 @@ pub(crate) fn demo(args: DemoArgs) -> Result<ExitCode, CliError> {
         if let Ok(page) = fleet.members[SUBMITTER].client.page().await {
             show::line(&format!("web UI: {}", page.url()));
         }
+        let both = async {
+            let right = work(&mut fleet, &plan).await?;
+            restart_killed(&mut fleet).await?;
+            target::hold(&mut fleet, &exe, ingress, load).await?;
+            Ok::<_, CliError>(right)
+        };
         let right = tokio::select! {
-            right = work(&mut fleet, &plan) => right,
+            right = both => right,
             () = &mut interrupted => {
                 show::line("interrupted; stopping the daemons");
                 fleet.stop().await;
@@ -91,6 +99,7 @@ pub(crate) fn demo(args: DemoArgs) -> Result<ExitCode, CliError> {
             show::try_it(&fleet, &exe);
             tokio::select! {
                 lost = kill_repeatedly(&mut fleet) => lost?,
+                () = target::vary_load(ingress) => {}
                 () = &mut interrupted => {}
             }
             show::line("stopping the daemons");
@@ -102,6 +111,40 @@ pub(crate) fn demo(args: DemoArgs) -> Result<ExitCode, CliError> {
             ExitCode::FAILURE
         })
     })
+}
+
+/// Starts the daemons. The submitter runs an ingress at this address.
+async fn start(
+    exe: &Path,
+    root: &Path,
+    nodes: usize,
+    ingress: SocketAddr,
+) -> Result<Fleet, CliError> {
+    // The demo starts no virtual machines, and probing for QEMU can take each daemon seconds.
+    let common = "--no-vms";
+    let http = format!("--ingress-http={ingress}");
+    let flags = [
+        common,
+        "--ingress",
+        &http,
+        "--ingress-https=127.0.0.1:0",
+        "--acme=off",
+    ];
+    let mut fleet = Fleet::start(exe, root, 1, &flags).await?;
+    fleet.set_flags(&[common]);
+    for _ in 1..nodes {
+        fleet.add().await?;
+    }
+    fleet.formed(nodes).await?;
+    Ok(fleet)
+}
+
+/// Restarts the node that was killed.
+async fn restart_killed(fleet: &mut Fleet) -> Result<(), CliError> {
+    if let Some(killed) = fleet.members.iter().position(|it| it.pid().is_none()) {
+        fleet.boot(killed).await?;
+    }
+    Ok(fleet.formed(fleet.members.len()).await?)
 }
 
 /// Submits the jobs, kills a node while they run, and verifies the results.

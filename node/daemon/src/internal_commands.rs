@@ -51,6 +51,16 @@ pub(crate) fn digest(args: Vec<OsString>) -> Result<ExitCode, CliError> {
         .map_err(|error| CliError::Other(format!("digest: {error}")))
 }
 
+/// One task of the demo's service.
+pub(crate) fn demo_server() -> Result<ExitCode, CliError> {
+    let port = std::env::var("STARLING_PORT").ok();
+    let port = port.and_then(|port| port.parse().ok()).ok_or_else(|| {
+        CliError::Other("demo-server is an internal command, and needs STARLING_PORT".into())
+    })?;
+    crate::demo::serve(port)?;
+    Ok(ExitCode::SUCCESS)
+}
+
 /// Maximum duration of a load, in seconds.
 const MAX_PRESS: u64 = 3_600;
 

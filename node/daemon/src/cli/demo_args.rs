@@ -1,13 +1,32 @@
 //! The flags of `starling demo`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 
 /// Run a demo cluster on this machine and kill one of its nodes
 ///
 /// Starts several daemons in a temporary directory, hashes files on them, kills one daemon with its tasks halfway, and
-/// verifies every result.
+/// verifies every result. Then a service holds a latency target while its load rises and a node is killed again.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DemoCommand {
+    #[command(flatten)]
+    pub(crate) args: DemoArgs,
+    /// Duration of the rising load on the service
+    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = load)]
+    pub(crate) load: Duration,
+}
+
+fn load(text: &str) -> Result<Duration, String> {
+    let duration = starling_cli::values::duration(text).map_err(|error| error.to_string())?;
+    let is_valid = (Duration::from_secs(1)..=Duration::from_hours(1)).contains(&duration);
+    is_valid
+        .then_some(duration)
+        .ok_or_else(|| "specify a duration between 1s and 1h".to_owned())
+}
+
+/// The cluster and the batch workload of the demo.
 #[derive(Args, Clone, Debug)]
 pub struct DemoArgs {
     /// Number of daemons

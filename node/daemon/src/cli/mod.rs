@@ -20,6 +20,7 @@ use starling_cli::{compose_share, nodes, output};
 
 pub(crate) use config_file::{SYSTEM as SYSTEM_CONFIG, example as config_example};
 pub use demo_args::DemoArgs;
+use demo_args::DemoCommand;
 pub use ingress_args::{Acme, IngressArgs};
 pub use starling_cli::{CliError, default_data_dir};
 pub use up_args::{LogFormat, Placement, UpArgs};
@@ -53,7 +54,7 @@ enum Command {
     Join(join::JoinArgs),
     #[command(flatten)]
     Client(starling_cli::Command),
-    Demo(DemoArgs),
+    Demo(DemoCommand),
     Service(ServiceArgs),
     /// Print a commented configuration file for `up`
     Config,
@@ -75,6 +76,8 @@ enum Command {
     Enter(HiddenArgs),
     #[command(hide = true, disable_help_flag = true)]
     Digest(HiddenArgs),
+    #[command(hide = true, disable_help_flag = true)]
+    DemoServer,
     #[command(hide = true, disable_help_flag = true)]
     Press(HiddenArgs),
 }
@@ -124,10 +127,11 @@ fn dispatch(command: Command) -> Result<ExitCode, CliError> {
         Command::Service(args) => crate::service::service(&args),
         Command::Config => config_file::print(),
         Command::Man { dir } => man(&dir),
-        Command::Demo(args) => crate::demo::demo(args),
+        Command::Demo(DemoCommand { args, load }) => crate::demo::demo(args, load),
         Command::Runner(hidden) => crate::internal_commands::runner(hidden.args),
         Command::Enter(hidden) => crate::internal_commands::enter(hidden.args),
         Command::Digest(hidden) => crate::internal_commands::digest(hidden.args),
+        Command::DemoServer => crate::internal_commands::demo_server(),
         Command::Press(hidden) => crate::internal_commands::press(&hidden.args),
         Command::Completions { shell } => completions(shell),
         Command::ComposeShare(args) => compose_share::share(&args),

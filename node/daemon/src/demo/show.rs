@@ -113,7 +113,7 @@ pub(super) fn try_it(fleet: &Fleet, exe: &Path) {
     if let Some(lost) = lost {
         let name = &lost.name;
         line(&format!(
-            "\nThe cluster runs until Ctrl-C. Every 16 s, {name} restarts, gets new tasks and is killed again. Watch it in the web UI."
+            "\nThe cluster runs until Ctrl-C. Every 16 s, {name} restarts, gets new tasks and is killed again, and the load on web rises and falls. Watch it in the web UI."
         ));
     }
     line("\nTry these in another terminal:\n\n");
@@ -130,6 +130,7 @@ pub(super) fn try_it(fleet: &Fleet, exe: &Path) {
                 "run",
                 " --count 20 --wait -- sh -c 'echo hello from $STARLING_NODE'",
             ],
+            ["why", " web"],
             ["events", " -f"],
         ])
     {

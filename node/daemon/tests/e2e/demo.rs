@@ -21,7 +21,9 @@ fn demo(root: &Path, flags: &[&str]) -> Child {
         )
         .unwrap();
     }
-    let mut command = starling(&["demo", "--nodes", "3", "--tasks", "20", "--dir"]);
+    let mut command = starling(&[
+        "demo", "--nodes", "3", "--tasks", "20", "--load", "4s", "--dir",
+    ]);
     start(command.arg(files).args(flags).env("TMPDIR", tmp))
 }
 
@@ -46,6 +48,8 @@ async fn the_demo_finishes_and_leaves_nothing() {
         "(killed)",
         "kill to marked dead",
         "60 of 60 files, 20 of 20 tasks: all correct",
+        "with all its tasks",
+        "requests answered; p95",
     ] {
         assert!(text.contains(part), "no {part} in\n{text}");
     }
