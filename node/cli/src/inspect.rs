@@ -154,7 +154,7 @@ pub(crate) fn job_page(
         .fact("state", job_state(summary))
         .fact("tasks", &numbers(job));
     if let Some(measured) = measured {
-        performance::facts(&mut page, measured, now_ms);
+        performance::facts(&mut page, &job.spec, measured, now_ms);
     }
     page.fact("retries", &summary.retries.to_string())
         .fact("submitted", &when(summary.submitted_at_ms, now_ms))
@@ -235,7 +235,12 @@ pub(crate) fn task_page(
             &task.promise.as_ref().map(why::promise).unwrap_or_default(),
         );
     if let Some(usage) = usage {
-        performance::usage_facts(&mut page, std::slice::from_ref(usage), usage.suggested);
+        performance::usage_facts(
+            &mut page,
+            &job.spec,
+            std::slice::from_ref(usage),
+            usage.suggested,
+        );
         page.fact("node ports", &usage.ports.join(", "));
     }
     request(&mut page, &job.spec);
@@ -338,7 +343,10 @@ fn request(page: &mut Page, spec: &JobRequest) {
     let delay = delay.and_then(|time| time.long_millis("replace_after").ok());
     let delay = delay.map(|ms| format!("after {} unreachable", units::span(ms)));
     let counter = spec.progress.as_ref();
-    let counter = counter.map(|it| format!("{} on port {}", it.metric, it.port));
+    let counter = counter.map(|it| match it.port {
+        0 => format!("{} on the dynamic port", it.metric),
+        port => format!("{} on port {port}", it.metric),
+    });
     let yes = |on: Option<bool>| if on == Some(true) { "yes" } else { "" };
     let pull = spec.pull.map(|pull| match pull {
         PullPolicy::Missing => "when missing",

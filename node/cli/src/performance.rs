@@ -173,8 +173,13 @@ fn need(need: &NeedView, kind: Option<TargetKind>) -> String {
     format!("{cores} cores = {rate} {unit}/s x {cost} + margin {margin}{limit}")
 }
 
-/// Adds the usage of `tasks` and the size that suffices for each.
-pub(crate) fn usage_facts(page: &mut Page, tasks: &[TaskUsageView], suggested: Option<SizeView>) {
+/// Adds the usage of `tasks` and the size that suffices for each, except for resources that are sized automatically.
+pub(crate) fn usage_facts(
+    page: &mut Page,
+    job: &JobRequest,
+    tasks: &[TaskUsageView],
+    suggested: Option<SizeView>,
+) {
     let sum = |of: fn(&TaskUsageView) -> SizeView| {
         let cpu = tasks.iter().map(|task| of(task).cpu_millis);
         let memory = tasks.iter().map(|task| of(task).memory);
@@ -186,17 +191,23 @@ pub(crate) fn usage_facts(page: &mut Page, tasks: &[TaskUsageView], suggested: O
         page.fact("reserved", &sum(|task| task.reserved))
             .fact("used", &sum(|task| task.used));
     }
-    if let Some(size) = suggested {
-        // Both are rounded up and can be copied into a job file.
-        let cpu = units::cores(size.cpu_millis.div_ceil(10).saturating_mul(10));
-        let memory = size.memory.div_ceil(1 << 20);
-        let request = format!("request = {{ cpu = {cpu}, memory = \"{memory}MiB\" }}");
-        page.fact("suggested", &request);
+    let Some(size) = suggested else { return };
+    // The amounts are rounded up, and can be copied into a job file.
+    let cpu = units::cores(size.cpu_millis.div_ceil(10).saturating_mul(10));
+    let (memory, automatic) = (size.memory.div_ceil(1 << 20), sizing(job));
+    let keys = [
+        (automatic.cpu.is_none() && automatic.target.is_none()).then(|| format!("cpu = {cpu}")),
+        (automatic.memory.is_none() && job.vm.is_none())
+            .then(|| format!("memory = \"{memory}MiB\"")),
+    ];
+    let keys = keys.into_iter().flatten().collect::<Vec<_>>().join(", ");
+    if !keys.is_empty() {
+        page.fact("suggested", &format!("request = {{ {keys} }}"));
     }
 }
 
 /// Adds a job's target, requests and usage.
-pub(crate) fn facts(page: &mut Page, view: &PerformanceView, now_ms: u64) {
+pub(crate) fn facts(page: &mut Page, job: &JobRequest, view: &PerformanceView, now_ms: u64) {
     let target = view.target.clone().unwrap_or_default();
     page.fact("target", &summary(&target, now_ms))
         .fact("remedy", target.remedy.as_deref().unwrap_or_default());
@@ -212,7 +223,7 @@ pub(crate) fn facts(page: &mut Page, view: &PerformanceView, now_ms: u64) {
         let rate = number(requests.per_second);
         page.fact("requests", &format!("{rate}/s, median {median}, p95 {p95}"));
     }
-    usage_facts(page, &view.tasks, view.suggested);
+    usage_facts(page, job, &view.tasks, view.suggested);
 }
 
 /// Adds a table of the running tasks with their sizes.
@@ -267,7 +278,7 @@ pub(crate) fn why_page(
         .fact("state", ps::job_state(summary))
         .fact("tasks", &inspect::numbers(job))
         .fact("waits for", waits_for.unwrap_or_default());
-    facts(&mut page, view, now_ms);
+    facts(&mut page, &job.spec, view, now_ms);
     usage_table(&mut page, view, style);
     let mut rows = Rows::new(&["TIME", "~DECISION"]);
     let earlier = view.decisions.len().saturating_sub(MAX_LISTED);

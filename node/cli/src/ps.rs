@@ -169,6 +169,8 @@ pub(crate) fn jobs_table(jobs: &[JobSummary], now_ms: u64, style: Style) -> Stri
     }
     let target = |job: &JobSummary| Some(performance::summary(job.target.as_ref()?, now_ms));
     if jobs.iter().filter_map(target).any(|text| !text.is_empty()) {
+        // On a narrow terminal, these columns are dropped before IDs are truncated.
+        (heads[4], heads[6], heads[7], heads[10]) = ("?>WAIT", "?>OK", "?>FAILED", "?>AGE");
         heads.push("~TARGET");
     }
     let mut rows = Rows::new(&heads);
@@ -257,8 +259,8 @@ pub(crate) fn state(task: &TaskView) -> String {
 
 /// How long a task has run, or ran.
 pub(crate) fn ran(task: &TaskView, now_ms: u64) -> Option<String> {
-    let started = task.started_at_ms?;
-    Some(units::ago(task.ended_at_ms.unwrap_or(now_ms), started))
+    let now = (task.state != TaskState::Pending).then_some(now_ms);
+    Some(units::ago(task.ended_at_ms.or(now)?, task.started_at_ms?))
 }
 
 fn last_run(job: &JobSummary) -> Option<&LastRun> {

@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use starling_api::{
-    AllocationsView, CandidateView, Client, ClientError, JobDetail, OfferView, PredictedView,
-    ScorePart, SlowdownView, TaskState, VerdictView, WhyView,
+    AllocationsView, CandidateView, Client, ClientError, JobDetail, OfferView, PerformanceView,
+    PredictedView, ScorePart, SlowdownView, TaskState, VerdictView, WhyView, codes,
 };
 
 use crate::connect::Connect;
@@ -73,7 +73,13 @@ pub(crate) async fn why(args: WhyArgs) -> Result<ExitCode, CliError> {
 }
 
 async fn whole_job(client: &Client, job: &JobDetail, json: bool) -> Result<ExitCode, CliError> {
-    let view = client.job_performance(&job.summary.id).await?;
+    let view = match client.job_performance(&job.summary.id).await {
+        // An older daemon has no measurements.
+        Err(ClientError::Refused(error)) if error.code == codes::NOT_FOUND => {
+            PerformanceView::default()
+        }
+        view => view?,
+    };
     if json {
         output::json(&view)?;
     } else {

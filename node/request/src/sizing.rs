@@ -18,14 +18,14 @@ pub(crate) struct SizingFields {
     pub(crate) progress_file: Option<String>,
 }
 
-/// Parses `auto`, `MIN..MAX` or `MIN..`. Returns `None` for a single amount.
+/// Parses `auto`, `MIN..MAX`, `MIN..` or `..MAX`. Returns `None` for a single amount.
 fn range<T: Copy + Ord>(
     amount: Option<&Quantity>,
     auto: Bounds<T>,
     parse: impl Fn(&Quantity) -> Result<T, ApiError>,
 ) -> Result<Option<Bounds<T>>, ApiError> {
     let text = amount.map(ToString::to_string).unwrap_or_default();
-    let Some((min, max)) = text.split_once("..") else {
+    let Some((min, max)) = text.split_once("..").filter(|_| text != "..") else {
         return Ok((text == AUTO).then_some(auto));
     };
     let end = |end: &str| (!end.trim().is_empty()).then(|| parse(&end.into()));

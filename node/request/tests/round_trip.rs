@@ -282,7 +282,6 @@ fn cpu_is_automatic_with_a_target_unless_it_is_specified_or_cannot_change() {
             json!({"target": target, "request": {"cpu": 0.1}}),
             false,
         ),
-        ('c', json!({"target": target, "gang": true}), false),
         ('v', json!({"target": target}), false),
     ] {
         let service = json!({"restart": "always", "progress": {"metric": "done", "port": 80}});

@@ -69,6 +69,7 @@ async fn commands_call_the_daemon() {
         "partitions --json",
         "drain attic --deadline 2s",
         "undrain attic",
+        "why 28t5",
         "why 28t5.1",
         "token",
     ] {
@@ -84,7 +85,6 @@ async fn commands_call_the_daemon() {
         ("drain nosuch", 1),
         ("run --memory 900TiB -- true", 1),
         ("apply -f /no/such/file", 2),
-        ("why 28t5", 2),
     ] {
         assert_eq!(run(&data_dir, line).await, Err(code), "{line}");
     }

@@ -72,6 +72,18 @@ JOB            NAME    STATE    TASKS  WAIT  RUN  OK  FAILED  STOPPED  RETRIES  
 }
 
 #[test]
+fn a_target_fits_beside_whole_job_ids_in_a_narrow_terminal() {
+    let mut job = samples::summary();
+    let target = r#"{"state": "not-met", "kind": "p95", "value": 200, "measured": 250, "reason": "at the cpu limit"}"#;
+    job.target = serde_json::from_str(target).ok();
+    let table = ps::jobs_table(&[job], NOW, Style { width: 80, ..PLAIN });
+    assert!(table.lines().all(|line| line.len() <= 80), "{table}");
+    for part in ["28t5cy4tqkff0", "p95 250ms of 200ms, not met"] {
+        assert!(table.contains(part), "{table}");
+    }
+}
+
+#[test]
 fn tasks_as_a_table() {
     let expected = "\
 TASK             STATE              NODE   TRIES  MOVES  EXIT   RAN  REASON

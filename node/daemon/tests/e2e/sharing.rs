@@ -7,12 +7,12 @@ use crate::ingress::{listeners, service};
 use crate::partitions::wires;
 use crate::world::{SOON, World, until};
 
-fn words(line: &str) -> Vec<&str> {
+pub(crate) fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
 /// Waits until a command's output contains `part`. Runs of spaces count as one.
-async fn prints(world: &World, at: usize, line: &str, part: &str) {
+pub(crate) async fn prints(world: &World, at: usize, line: &str, part: &str) {
     until(part, SOON, async || {
         let output = world.cli(at, &words(line)).await.out;
         let text = output.split_whitespace().collect::<Vec<_>>().join(" ");

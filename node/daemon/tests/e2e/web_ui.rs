@@ -8,12 +8,12 @@ use crate::browser::Browser;
 use crate::world::{SOON, World, until};
 
 /// The path of a screenshot, if `STARLING_SCREENSHOTS` is set.
-fn picture(name: &str) -> Option<PathBuf> {
+pub(crate) fn picture(name: &str) -> Option<PathBuf> {
     let dir = std::env::var_os("STARLING_SCREENSHOTS")?;
     Some(PathBuf::from(dir).join(name))
 }
 
-async fn address(world: &World) -> String {
+pub(crate) async fn address(world: &World) -> String {
     let output = world.cli(0, &["open", "--print"]).await;
     output.ok().trim().to_owned()
 }

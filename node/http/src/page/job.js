@@ -3,7 +3,7 @@
 import { get, post } from "./api.js";
 import { confirm, fill, h, list, setText } from "./dom.js";
 import { ago, bytes, cores, count, jobLabel, jobState, label, span, times } from "./format.js";
-import { Performance, performanceFacts } from "./performance.js";
+import { Performance } from "./performance.js";
 import { sharingFacts } from "./sharing.js";
 import { store } from "./store.js";
 
@@ -95,7 +95,7 @@ export class Job {
     const command = spec.image ? [spec.image, ...(spec.command ?? [])] : spec.command ?? [];
     const facts = [
       ["State", jobState(job)], ["ID", job.id], ["Command", command.join(" ")],
-      ...performanceFacts(this.measured), ...sharingFacts(spec),
+      ...sharingFacts(spec),
       ["Submitted", ago(job.submitted_at_ms)],
       ["Owners", job.owners.map(label).join(", ")],
     ];
@@ -113,8 +113,8 @@ export class Job {
       const checks = task.health && task.health !== "healthy" ? task.health : task.ready === false ? "not ready" : undefined;
       setText(state, checks ? `${task.state}, ${checks}` : task.state);
       setText(node, task.node ? label(task.node) : "");
-      const until = task.ended_at_ms ?? Date.now();
-      setText(time, task.started_at_ms ? span(Math.max(0, until - task.started_at_ms)) : "");
+      const until = task.ended_at_ms ?? (task.state !== "pending" && Date.now());
+      setText(time, task.started_at_ms && until ? span(Math.max(0, until - task.started_at_ms)) : "");
       setText(tries, String(task.attempts + task.moves || ""));
       const usage = here.get(task.id);
       setText(note, task.waits_for ? `waits for ${task.waits_for}` : usage ? figures(usage) : task.reason ?? "");

@@ -4,12 +4,12 @@ import { fill, h, list } from "./dom.js";
 import { bytes, cores, count, span, time } from "./format.js";
 
 /** The chart's margins and the heights of its two panels, in pixels. */
-const LEFT = 64;
+const LEFT = 72;
 const RIGHT = 12;
 const HEAD = 26;
 const PANEL = 130;
 const FOOT = 44;
-/** The upper panel shows values up to this multiple of the target, so that a spike does not flatten the rest. */
+/** Spikes above this multiple of the target, or of the 80th percentile, are cut off so that they do not flatten the rest. */
 const MAX_SCALE = 3;
 const LISTED = 20;
 
@@ -42,8 +42,7 @@ function size(sizes) {
 }
 
 /** The facts about a job's target and usage. */
-export function performanceFacts(view) {
-  if (!view) return [];
+function facts(view) {
   const { target, need, requests, tasks } = view;
   return [
     ["Target", targetState(target)],
@@ -51,9 +50,9 @@ export function performanceFacts(view) {
     ["Met", view.minutes_measured && `in ${view.minutes_met} of ${count(view.minutes_measured, "measured minute")}`],
     ["Need", need && `${number(need.cores)} cores = ${number(need.per_second)}/s × ${latency(need.cost_ms)} + margin ${number(need.margin)}`],
     ["Requests", requests && `${number(requests.per_second)}/s, median ${latency(requests.p50_ms)}, p95 ${latency(requests.p95_ms)}`],
-    ["Usage", tasks.length && `${size(tasks.map((task) => task.used))} of ${size(tasks.map((task) => task.reserved))} reserved`],
-    ["Suggested per task", view.suggested && size([view.suggested])],
-  ];
+    ["Usage", tasks.length && `${size(tasks.map((task) => task.used))} used; ${size(tasks.map((task) => task.reserved))} reserved by ${count(tasks.length, "task")}`],
+    ["Suggested per task", !target?.kind && view.suggested && size([view.suggested])],
+  ].filter(([, value]) => value);
 }
 
 /** Rounds up to a number whose half is also round. */
@@ -72,6 +71,8 @@ function curve(samples, key, x, y) {
   return samples.map(command).join("");
 }
 
+const triangle = (x, y) => `M${x},${y}l5,10h-10Z`;
+
 /** The axis and the legend of a panel that starts at `top`, and the function that places a value in it. */
 function panel(top, width, most, format, legend) {
   const y = (value) => top + HEAD + PANEL * (1 - Math.min(1, value / most));
@@ -81,7 +82,8 @@ function panel(top, width, most, format, legend) {
   ]);
   let left = LEFT;
   const keys = legend.map(([kind, name]) => {
-    const key = [h("line", { class: `key ${kind}`, x1: left, x2: left + 18, y1: top + 12, y2: top + 12 }), h("text", { x: left + 24, y: top + 16 }, name)];
+    const shape = kind === "decision" ? triangle(left + 12, top + 6) : `M${left},${top + 12}h18`;
+    const key = [h("path", { class: `key ${kind}`, d: shape }), h("text", { x: left + 24, y: top + 16 }, name)];
     left += 40 + 6.5 * name.length;
     return key;
   });
@@ -96,8 +98,11 @@ function chart({ target, history, decisions }, width) {
   let top = 0;
   if (KINDS[target?.kind]) {
     const [name, format] = KINDS[target.kind];
-    const most = ceiling(Math.max(1.2 * target.value, Math.min(highest("measured"), MAX_SCALE * target.value)));
-    const [y, axis] = panel(top, width, most, format, [["measured", name], ["target", `target ${format(target.value)}`]]);
+    const values = history.map((sample) => sample.measured ?? 0).sort((a, b) => a - b);
+    const usual = Math.max(target.value, values[Math.floor(0.8 * values.length)]);
+    const most = ceiling(Math.max(1.2 * target.value, Math.min(values.at(-1), MAX_SCALE * usual)));
+    const label = (value) => (value === most && values.at(-1) > most ? "≥" : "") + format(value);
+    const [y, axis] = panel(top, width, most, label, [["measured", name], ["target", `target ${format(target.value)}`]]);
     shapes.push(axis, h("line", { class: "target", x1: LEFT, x2: width - RIGHT, y1: y(target.value), y2: y(target.value) }),
       h("path", { class: "measured", d: curve(history, "measured", x, y) }));
     top += HEAD + PANEL + 14;
@@ -107,7 +112,7 @@ function chart({ target, history, decisions }, width) {
   shapes.push(axis, h("path", { class: "reserved", d: `${curve(history, "reserved_cpu_millis", x, y)}V${y(0)}H${LEFT}Z` }),
     h("path", { class: "consumed", d: curve(history, "used_cpu_millis", x, y) }));
   const marks = decisions.filter((decision) => decision.at_ms >= from).map((decision) =>
-    h("path", { class: "decision", d: `M${x(decision.at_ms)},${y(0) + 3}l5,10h-10Z` }, h("title", {}, `${time(decision.at_ms)} ${decision.message}`)));
+    h("path", { class: "decision", d: triangle(x(decision.at_ms), y(0) + 3) }, h("title", {}, `${time(decision.at_ms)} ${decision.message}`)));
   const ticks = [[0, "start"], [0.5, "middle"], [1, "end"]].map(([part, anchor]) => {
     const at = from + part * (until - from);
     return h("text", { x: x(at), y: y(0) + 30, "text-anchor": anchor }, time(at));
@@ -118,17 +123,21 @@ function chart({ target, history, decisions }, width) {
 
 export class Performance {
   constructor() {
+    this.facts = h("dl");
     this.chart = h("div", { class: "chart" });
     this.decisions = h("ol", { class: "events", "aria-label": "Decisions" });
-    this.element = h("section", { hidden: true }, h("h2", {}, "Performance"), this.chart, this.decisions);
+    this.element = h("section", { class: "performance", hidden: true }, h("h2", {}, "Performance"), this.facts, this.chart, this.decisions);
   }
 
   update(view) {
-    this.element.hidden = !(view?.history.length > 1);
     // Drawing again would close an open tooltip.
-    if (this.element.hidden || view === this.view) return;
+    if (view === this.view) return;
     this.view = view;
-    fill(this.chart, chart(view, Math.max(320, this.chart.clientWidth)));
+    const shown = view ? facts(view) : [];
+    this.element.hidden = !view || (!shown.length && view.history.length < 2);
+    if (this.element.hidden) return;
+    fill(this.facts, shown.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+    fill(this.chart, view.history.length > 1 && chart(view, Math.max(320, this.chart.clientWidth)));
     list(this.decisions, view.decisions.slice(-LISTED).reverse(), (it) => `${it.at_ms} ${it.message}`, (it) =>
       h("li", {}, h("time", { datetime: new Date(it.at_ms).toISOString() }, time(it.at_ms)), " ", it.message));
   }

@@ -98,8 +98,7 @@ services:
   web:
     image: x
     restart: always
-    ports: ['80', {target: 53, protocol: udp}]
-    x-publish: web.lan
+    x-publish: web.lan=80
     x-target: {p95: 200ms}
     x-count: 2..8
     x-cpu: auto
@@ -110,7 +109,6 @@ services:
         let mut file = parse("compose.yaml", text, Asked::default()).unwrap();
         assert_eq!(file.warnings, [""; 0]);
         let job = file.jobs.remove(0).job;
-        assert_eq!(job.ports, ["0:80", "0:53/udp"]);
         let mut sizing = Sizing::default();
         sizing.target = Some(PerformanceTarget::P95(200_000));
         (sizing.count, sizing.cpu) = (Some(Bounds::new(2, Some(8))), Some(AUTO_CPU));

@@ -52,7 +52,14 @@ const SERIES: [(&str, &str, Value); 8] = [
     (
         "job_memory_reserved_bytes",
         "Memory that a job's tasks reserve.",
-        |_, status| Some(status.sizes.iter().map(|it| it.1.memory as f64).sum()),
+        |_, status| {
+            Some(
+                status
+                    .sizes
+                    .iter()
+                    .fold(0.0, |sum, it| sum + it.1.memory as f64),
+            )
+        },
     ),
 ];
 
