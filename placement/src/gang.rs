@@ -4,13 +4,10 @@
 const HOLD_FACTOR: u32 = 4;
 /// Minimum number of members for which a gang holds capacity.
 const MIN_HOLDS: u32 = 8;
-/// Beyond this number, a gang holds capacity for only a quarter more than its members. Its owner needs a link to each host.
-const MANY_HOLDS: u32 = 256;
 
 /// The number of members for which a gang of `count` holds capacity while it gathers.
 pub fn hold_count(count: u32) -> u32 {
-    let most = MANY_HOLDS.max(count.saturating_add(count / 4));
-    count.saturating_mul(HOLD_FACTOR).clamp(MIN_HOLDS, most)
+    count.saturating_mul(HOLD_FACTOR).max(MIN_HOLDS)
 }
 
 /// Deals `total` members to hosts in turn, each up to its limit. The sum is less than `total` if the limits are too low.
@@ -68,8 +65,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_gangs_have_fewer_spare_holds() {
-        assert_eq!([1, 30, 120, 300].map(hold_count), [8, 120, 256, 375]);
+    fn a_gang_holds_spare_capacity() {
+        assert_eq!([1, 30, 300].map(hold_count), [8, 120, 1_200]);
     }
 
     #[test]

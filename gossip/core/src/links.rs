@@ -60,6 +60,8 @@ pub(crate) struct Links {
     by_age: BTreeSet<(Time, NodeId)>,
     /// Neighbours in the ring, in a cluster beyond the link limit.
     pub(crate) ring: BTreeSet<NodeId>,
+    /// Peers whose links are not closed to stay within the limit.
+    kept: BTreeSet<NodeId>,
     /// Whether the nodes form a full mesh.
     pub(crate) full: bool,
     /// Exchanges to open when there is budget for them.
@@ -363,6 +365,12 @@ impl Gossip {
             || self.heard_within(now, node, IDLE_TIMEOUT)
     }
 
+    /// Sets the peers whose links are not closed to stay within the link limit, at most as many as the view holds. They
+    /// are neither dialled nor watched for that.
+    pub fn keep_links(&mut self, peers: impl IntoIterator<Item = NodeId>) {
+        self.links.kept = peers.into_iter().take(self.config.view_limit).collect();
+    }
+
     /// Closes unneeded links above the limit. Links in use are retained as long as possible, because closing a link
     /// loses the frames in flight.
     fn trim(&mut self, now: Time, newest: &NodeId, out: &mut Vec<Output>) {
@@ -370,7 +378,8 @@ impl Gossip {
             let has_space = self.links.linked.len() <= self.config.link_limit * BUSY_LINK_FACTOR;
             let spare = |node: &NodeId| {
                 let is_used = has_space && self.is_used(now, node);
-                node != newest && !is_used && !self.is_protected(node)
+                let is_kept = self.is_protected(node) || self.links.kept.contains(node);
+                node != newest && !is_used && !is_kept
             };
             let Some(node) = self.links.oldest(spare) else {
                 return;

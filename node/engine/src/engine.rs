@@ -265,6 +265,9 @@ impl Engine {
             self.compare_volumes(now, fx);
         }
         self.load_changed(now, fx);
+        if let Some(hosts) = self.owner.take_hold_hosts() {
+            self.gossip.keep_links(hosts);
+        }
         // No short-circuiting: each call also resets its flag.
         let changed = self.owner.peers_changed() | self.host.peers_changed();
         let in_groups = !is_one_group(&self.gossip);

@@ -12,7 +12,7 @@ mod timers;
 mod workloads;
 mod zones;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use starling_wire::jobs::JobMessage;
 use starling_wire::sharing::SharingMessage;
@@ -283,9 +283,12 @@ impl Owner {
         let owners = self.replication.co_owners().open();
         let owners = owners.filter(move |(peer, jobs)| jobs.iter().any(|id| minds(peer, id)));
         let owners = owners.map(|(peer, _)| *peer);
-        owners
-            .chain(self.scheduler.placements().nodes())
-            .chain(self.scheduler.monitored_hold_hosts())
+        owners.chain(self.scheduler.placements().nodes())
+    }
+
+    /// The hosts on which this node has holds, if they have changed.
+    pub(crate) fn take_hold_hosts(&mut self) -> Option<BTreeSet<NodeId>> {
+        self.scheduler.take_hold_hosts()
     }
 
     /// The other owners of this node's unfinished jobs, and the ledgers of their projects.

@@ -242,9 +242,7 @@ impl Scheduler {
 
     /// Whether the set of hosts or ledgers has changed since the last call.
     pub(super) const fn take_peers_changed(&mut self) -> bool {
-        self.placements.take_changed()
-            | self.holds.take_changed()
-            | self.accounts.take_ledgers_changed()
+        self.placements.take_changed() | self.accounts.take_ledgers_changed()
     }
 
     /// Another owner acts for a job.

@@ -17,7 +17,11 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 /// A formed cluster of machines with four cores and `gpus` GPUs each.
 fn cluster(seed: u64, nodes: usize, gpus: u8) -> (World, Vec<NodeId>) {
-    let mut options = Options::new(nodes);
+    cluster_with(seed, Options::new(nodes), gpus)
+}
+
+fn cluster_with(seed: u64, mut options: Options, gpus: u8) -> (World, Vec<NodeId>) {
+    let nodes = options.machines.len();
     let ids: Vec<String> = (0..gpus).map(|id| id.to_string()).collect();
     for (index, machine) in options.machines.iter_mut().enumerate() {
         for Capability { label, value, .. } in Capability::ALL {

@@ -21,8 +21,6 @@ use crate::text;
 
 /// Interval at which holds are renewed.
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
-/// With holds on more hosts than this, the owner monitors them. Gossip would otherwise close their links, and lose locks.
-const MAX_UNMONITORED: usize = 128;
 /// Maximum number of holds in one message, so that it fits into a frame.
 const MAX_PER_MESSAGE: usize = 4;
 
@@ -59,32 +57,19 @@ impl Hold {
 pub(super) struct Holds {
     all: BTreeMap<HoldKey, Hold>,
     is_timer_set: bool,
-    monitored: BTreeSet<NodeId>,
-    has_monitored_changed: bool,
+    /// Whether holds were added or renewed since their hosts were last taken.
+    has_changed: bool,
 }
 
 impl Scheduler {
-    /// The hosts of holds whose links must stay open.
-    pub(in crate::owner) fn monitored_hold_hosts(&self) -> impl Iterator<Item = NodeId> {
-        self.holds.monitored.iter().copied()
+    /// The hosts of holds, if they have changed. Closing their links would lose locks.
+    pub(in crate::owner) fn take_hold_hosts(&mut self) -> Option<BTreeSet<NodeId>> {
+        let hosts = || self.holds.all.values().map(|hold| hold.node).collect();
+        std::mem::take(&mut self.holds.has_changed).then(hosts)
     }
 }
 
 impl Holds {
-    /// Whether the monitored hosts have changed since the last call.
-    pub(super) const fn take_changed(&mut self) -> bool {
-        std::mem::replace(&mut self.has_monitored_changed, false)
-    }
-
-    fn update_monitored(&mut self) {
-        let mut hosts: BTreeSet<NodeId> = self.all.values().map(|hold| hold.node).collect();
-        if hosts.len() <= MAX_UNMONITORED {
-            hosts.clear();
-        }
-        self.has_monitored_changed |= hosts != self.monitored;
-        self.monitored = hosts;
-    }
-
     pub(super) fn iter(&self) -> impl Iterator<Item = (&HoldKey, &Hold)> {
         self.all.iter()
     }
@@ -146,6 +131,7 @@ impl Placer<'_> {
         };
         self.send_hold((job, id), &hold, ctx);
         self.scheduler.holds.all.insert((job, id), hold);
+        self.scheduler.holds.has_changed = true;
         self.ensure_renewal(ctx.now);
     }
 
@@ -259,7 +245,7 @@ impl Placer<'_> {
             .holds
             .all
             .retain(|_, hold| hold.is_confirmed || hold.is_younger(RENEW_INTERVAL, ctx.now));
-        self.scheduler.holds.update_monitored();
+        self.scheduler.holds.has_changed = true;
         let mut by_host: BTreeMap<NodeId, Vec<HoldRequest>> = BTreeMap::new();
         for (key, hold) in self.scheduler.holds.iter() {
             by_host

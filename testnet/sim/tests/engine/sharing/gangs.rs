@@ -196,3 +196,18 @@ fn lock_and_claim_survive_a_fault_at_any_message() {
         }
     }
 }
+
+#[test]
+fn an_owner_keeps_its_links_to_all_hosts_of_a_gang_beyond_the_link_limit() {
+    let mut options = Options::new(60);
+    options.config.gossip.link_limit = 12;
+    let (mut world, nodes) = cluster_with(0, options, 0);
+    start(&mut world, nodes[1], batch("slow", 1, 1_000, 20 * SECOND));
+    let mpi = world
+        .submit(nodes[0], gang("mpi", 60, 4_000, HOUR))
+        .unwrap();
+    world.run_for(10 * SECOND);
+    let gossip = world.engine(nodes[0]).unwrap().gossip();
+    assert!(nodes[1..].iter().all(|node| gossip.is_linked(node)));
+    await_running(&mut world, mpi, 60, 12 * SECOND);
+}
