@@ -135,7 +135,7 @@ impl Placer<'_> {
             .get_mut(&job.spec.project)
             .filter(|_| is_free)
         {
-            account.starvation = None;
+            account.starvation.take_if(|it| !it.is_reclaiming(ctx.now));
         }
     }
 

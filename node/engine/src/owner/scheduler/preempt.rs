@@ -27,7 +27,7 @@ const MAX_HOSTS: usize = 32;
 /// One in this many searches asks hosts instead of scouts, which may have missed a report.
 const HOSTS_EVERY: u32 = 4;
 /// Delay before the next search if other tasks were faster on all hosts.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Maximum number of such retries in a row. After that the job searches with each round.
 const MAX_RETRIES: u32 = 8;
 /// Time within which a host confirms that it preempts the tasks that this owner has given up.

@@ -26,6 +26,16 @@ const HOSTS_PER_REQUEST: usize = 25;
 pub(super) struct Starvation {
     next_attempt: Time,
     failures: u32,
+    /// When another project last gave up tasks.
+    reclaimed: Option<Time>,
+}
+
+impl Starvation {
+    /// Whether capacity is being reclaimed. A task that finds free capacity meanwhile does not end the starvation.
+    pub(super) fn is_reclaiming(&self, now: Time) -> bool {
+        self.reclaimed
+            .is_some_and(|at| now < at + STARVATION_TIMEOUT)
+    }
 }
 
 /// A project's usage as this owner knows it, with all that its share depends on.
@@ -179,6 +189,7 @@ impl Placer<'_> {
         let fresh = Starvation {
             next_attempt: ctx.now + STARVATION_TIMEOUT,
             failures: 0,
+            reclaimed: None,
         };
         account.starvation = is_waiting.then(|| account.starvation.unwrap_or(fresh));
         let (Some(starvation), Some(id), true) =
@@ -228,6 +239,7 @@ impl Placer<'_> {
             *starvation = Starvation {
                 next_attempt: ctx.now,
                 failures: 0,
+                reclaimed: Some(ctx.now),
             };
         }
         self.scheduler.accounts.touch();
