@@ -111,6 +111,9 @@ pub struct UsageReport {
     /// The forecast, if it has a deadline and its progress is known.
     #[serde(rename = "f", skip_serializing_if = "Option::is_none")]
     pub forecast: Option<Forecast>,
+    /// The recent time that it has waited for a CPU, in thousandths of the rest of the time.
+    #[serde(rename = "d", skip_serializing_if = "is_default")]
+    pub delay: u32,
 }
 
 /// The state of a job's controller that its other owners need after a takeover.

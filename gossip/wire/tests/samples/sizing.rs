@@ -51,6 +51,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
             work_ms: 90_000,
             is_missed: true,
         }),
+        delay: 1_500,
     };
     let replica = SizingReplica {
         settings: Some(sizing(PerformanceTarget::Rate(500_000))),
