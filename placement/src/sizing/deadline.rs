@@ -6,9 +6,10 @@ const RESERVE: f64 = 1.2;
 const BLIND_RESERVE: f64 = 1.5;
 /// The part of the allowed time in which a task is to finish.
 const AIM: f64 = 0.97;
-/// Weight of a new measurement of the speed, and of one that is less than half of the average.
+/// Weight of a new measurement of the speed, and of one that is less than half of the average or follows much growth.
 const SMOOTHING: f64 = 0.2;
 const FAST_SMOOTHING: f64 = 0.5;
+const MUCH_LARGER: f64 = 1.2;
 /// Number of late forecasts at the greatest size after which the deadline counts as missed.
 const LATE_PERIODS: u32 = 6;
 /// A task that uses less than this part of its size cannot use more.
@@ -23,8 +24,10 @@ const STRAGGLING: f64 = 0.45;
 /// Sizes one task from its progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DeadlineController {
-    /// The part of the work that is done per second and core. `best` is its highest value, scaled to the present size.
+    /// The part of the work that is done per second and core.
     level: Option<f64>,
+    /// The part that is done per second, and its highest value. Both are scaled to the present size.
+    speed: f64,
     best: f64,
     /// The part of the work that is left.
     left: f64,
@@ -37,23 +40,30 @@ pub struct DeadlineController {
 impl DeadlineController {
     /// Adds a period of `seconds`, in which the task advanced from the part `from` of its work to `to`.
     pub fn observe(&mut self, seconds: f64, (from, to): (f64, f64), size: f64, used: f64) {
-        let before = self.had.max(1.0);
+        let before = self.had;
         // A task also gets idle CPU beyond its size.
         (self.left, self.had, self.used) = ((1.0 - to).max(0.0), size.max(used), used);
-        // Beyond one core, a larger task does less per core. That is no sign of a straggler.
-        self.best *= libm::sqrt(before / self.had.max(1.0));
+        // Growth beyond one core may not help at all. That is no sign of a straggler.
+        let scale = (self.had / before).min(1.0 / before.min(1.0));
+        if scale.is_finite() {
+            (self.speed, self.best) = (scale * self.speed, scale * self.best);
+        }
         let level = (to - from).max(0.0) / (seconds * self.had);
         if !level.is_finite() || self.left == 0.0 || (self.level.is_none() && level == 0.0) {
             return;
         }
         let mean = self.level.unwrap_or(level);
-        let weight = if level < mean / 2.0 && level > 0.0 {
+        let weight = if level > 0.0 && (level < mean / 2.0 || self.had > MUCH_LARGER * before) {
             FAST_SMOOTHING
         } else {
             SMOOTHING
         };
-        let mean = mean + weight * (level - mean);
-        (self.level, self.best) = (Some(mean), self.best.max(mean));
+        let speed = self.level.map_or(level * self.had, |_| self.speed);
+        self.speed = speed + weight * (level * self.had - speed);
+        (self.level, self.best) = (
+            Some(mean + weight * (level - mean)),
+            self.best.max(self.speed),
+        );
     }
 
     /// The size with which the task finishes in time, after `elapsed` of the `allowed` seconds. `None` without progress.
@@ -92,8 +102,8 @@ impl DeadlineController {
     /// The core-seconds that the whole task would need if it started again. Only a task that has lost much of its best
     /// speed is expected to regain it, because phases and noise cause smaller changes.
     pub fn work(&self) -> f64 {
-        let usual = self.level.filter(|level| *level > STRAGGLING * self.best);
-        1.0 / usual.unwrap_or(self.best)
+        let usual = self.level.filter(|_| self.speed > STRAGGLING * self.best);
+        usual.map_or(self.had / self.best, f64::recip)
     }
 
     /// Records whether the forecast of a period was late although the task could not grow.
@@ -212,7 +222,7 @@ mod tests {
             }
             size / (0.001 * speed) / controller.work()
         };
-        assert!(gain(8.0, 2.5) < 1.05 && gain(1.0, 0.7) < 1.05);
+        assert!(gain(8.0, 1.0) < 1.05 && gain(1.0, 0.7) < 1.05);
         assert!(gain(1.0, 0.25) > 3.9);
     }
 
