@@ -21,6 +21,8 @@ const MARGIN_STEP: f64 = 0.15;
 /// It falls by this after a window that is met. If the tasks were busy it also rises by the share of slow requests, so
 /// that it settles where about this share is slow, before windows are missed.
 const MARGIN_DECAY: f64 = 0.004;
+/// A margin above this falls faster while no request is slow.
+const USUAL_MARGIN: f64 = 0.7;
 const MIN_MARGIN: f64 = 0.3;
 const MAX_MARGIN: f64 = 4.0;
 /// Number of missed windows with ample capacity after which more CPU is known not to help.
@@ -327,16 +329,23 @@ impl ServiceController {
         let is_busy = window.used > SATURATED * window.usable;
         if !is_missed {
             if window.arrived > 0.0 {
+                let excess = (self.tuning.margin / USUAL_MARGIN).max(1.0);
+                let decay = MARGIN_DECAY
+                    * if window.slow == 0.0 {
+                        excess * excess
+                    } else {
+                        1.0
+                    };
                 let slow = f64::from(is_busy) * (window.slow / window.arrived).min(0.05);
                 self.tuning.margin =
-                    (self.tuning.margin + slow - MARGIN_DECAY).clamp(MIN_MARGIN, MAX_MARGIN);
+                    (self.tuning.margin + slow - decay).clamp(MIN_MARGIN, MAX_MARGIN);
             }
             (self.streak, self.proven) = (None, self.tuning);
             return;
         }
         let (used, usable) = (window.used / window.seconds, window.usable / window.seconds);
         let was_futile = self.is_futile();
-        let streak = self.streak.get_or_insert(Streak {
+        let streak = self.streak.get_or_insert_with(|| Streak {
             first: (tasks, used, usable),
             ..Streak::default()
         });
@@ -352,7 +361,7 @@ impl ServiceController {
         }
 
         let has_doubled_in_vain = tasks >= 2 * streak.first.0.max(1) && used < 1.1 * streak.first.1;
-        let has_grown_idle = usable > 1.5 * streak.first.2 && used < IDLE * usable;
+        let has_grown_idle = usable > 1.3 * streak.first.2 && used < 0.6 * usable;
         let is_ample =
             has_doubled_in_vain || has_grown_idle || (self.tuning.margin >= MAX_MARGIN && !is_busy);
         streak.futile = if is_ample { streak.futile + 1 } else { 0 };
@@ -362,7 +371,7 @@ impl ServiceController {
         let steps = match (is_repeated, is_busy) {
             _ if is_ample => 0.0,
             (true, true) if window.is_short => 0.0,
-            _ if window.is_overloaded || was_overloaded => 0.3,
+            _ if window.is_overloaded || was_overloaded => 0.1,
             (true, false) => 2.0,
             _ => 1.0,
         };
@@ -435,7 +444,7 @@ mod tests {
     fn a_burst_counts_at_once_and_is_held_for_a_minute() {
         let mut controller = steady();
         let usual = controller.step(&period(20.0, 20.0, 0.0));
-        assert!((usual.cores - 2.46).abs() < 0.02, "{usual:?}");
+        assert!((usual.cores - 2.31).abs() < 0.02, "{usual:?}");
         controller.step(&period(60.0, 60.0, 0.0));
         assert!((controller.step(&period(60.0, 60.0, 0.0)).load - 3.0).abs() < 1e-6);
         let later = controller.step(&period(20.0, 20.0, 0.0));
@@ -468,7 +477,7 @@ mod tests {
             assert_eq!(controller.missed_for(), Some(0.0));
             controller.tuning().margin
         });
-        assert!(margins[0] < 1.5 && margins[1] > 1.7, "{margins:?}");
+        assert!(margins[0] < 1.3 && margins[1] > 1.6, "{margins:?}");
     }
 
     #[test]
