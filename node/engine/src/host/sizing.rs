@@ -66,7 +66,7 @@ impl Host {
         ))
     }
 
-    /// Prepares the start of a task: resets its measurements, and tells a sized task how many CPUs it can get.
+    /// Prepares the start of a task: resets its measurements, and sets `STARLING_CPUS` for a sized task.
     pub(super) fn prepare_sizing(&mut self, task: TaskId, spec: &mut Arc<JobSpec>, ctx: &Ctx<'_>) {
         let Some(held) = self.held.get_mut(&task) else {
             return;
@@ -252,6 +252,34 @@ impl Host {
         }
         self.reclaim(ctx);
         true
+    }
+
+    /// Brings the executor back to the saved sizes after a restart. A crash may have lost a reduction whose capacity another
+    /// task already has, so tasks shrink until all fit.
+    pub(super) fn restore_sizes(&mut self, ctx: &mut Ctx<'_>) {
+        let held = self.held.open();
+        let sizes: Vec<_> = held
+            .map(|(task, held)| (*task, held.demand().resources))
+            .collect();
+        for (task, mut size) in sizes {
+            let Some(spec) = self.sized_spec(task) else {
+                continue;
+            };
+            let capacity = &ctx.gossip.my_fixed().capacity;
+            let (sizing, fitting) = (
+                &spec.sizing,
+                size.minus(&self.held.reserved().minus(capacity)),
+            );
+            size.cpu = sizing.cpu.map_or(size.cpu, |it| it.limit(fitting.cpu));
+            size.memory = sizing
+                .memory
+                .map_or(size.memory, |it| it.limit(fitting.memory));
+            self.resize(task, size, &spec, ctx);
+            // The container runtime may not be available yet, so the first reading repeats the change.
+            if let Some(meter) = self.meter(task) {
+                meter.applied = None;
+            }
+        }
     }
 
     /// Lets tasks that lack capacity grow into some that was freed.

@@ -6,7 +6,7 @@ use starling_placement::{Amounts, Resources};
 use starling_wire::Epoch;
 use starling_wire::sizing::{Calibration, SizingReplica};
 
-use super::{Job, Task};
+use super::{Job, Task, TaskState};
 
 /// A job's sizing state, apart from its settings and the state of its controller.
 #[derive(Clone, Debug, Default)]
@@ -50,16 +50,38 @@ impl Job {
     pub(crate) fn add_reserved(&self, placed: u32, sum: &mut Amounts) {
         let items = &self.spec.sharing.resources;
         let mut others = placed;
-        for ((index, epoch), size) in &self.sizes.placements {
-            if self
-                .task(*index)
-                .is_some_and(|task| task.state.is_placed() && task.epoch == *epoch)
-            {
-                sum.add_tasks(size, items, 1);
+        let mut sizes = self.sizes.placements.iter().peekable();
+        while let Some((&(index, _), size)) = sizes.next() {
+            // A replica that is being moved counts once, with the greater size, because the move may be abandoned.
+            let larger = |one: Resources, other: &Resources| one.plus(&other.minus(&one));
+            let mut most = larger(self.size_of(index), size);
+            while let Some((_, size)) = sizes.next_if(|((other, _), _)| *other == index) {
+                most = larger(most, size);
+            }
+            if self.task(index).is_some_and(|task| task.state.is_placed()) {
+                sum.add_tasks(&most, items, 1);
                 others = others.saturating_sub(1);
             }
         }
         sum.add_tasks(&self.spec.need, items, others.into());
+    }
+
+    /// The amounts that stay reserved for `returning` replicas that wait for a new node. Their old placements may still run.
+    pub(crate) fn kept_for(&self, returning: u32) -> Amounts {
+        let is_pending = |index| {
+            self.task(index)
+                .is_some_and(|task| task.state == TaskState::Pending)
+        };
+        let old = self
+            .sizes
+            .placements
+            .iter()
+            .filter(|((index, _), _)| is_pending(*index));
+        let mut amounts = self.spec.amounts(returning);
+        for (_, size) in old.take(returning as usize) {
+            amounts.add_tasks(&size.minus(&self.spec.need), &BTreeMap::new(), 1);
+        }
+        amounts
     }
 
     /// Whether an earlier acting owner placed a task whose host has not reported its size yet.
@@ -101,5 +123,29 @@ impl Job {
             self.sizes.calibration = replica.calibration;
             self.add_slots(replica.slots);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{A, cpu_amount, job};
+
+    #[test]
+    fn a_replica_that_is_being_moved_counts_once_with_its_greater_size() {
+        let (mut job, size) = (job(1, 2), |cpu| Resources {
+            cpu,
+            ..Resources::default()
+        });
+        for index in 0..2 {
+            if let Some(mut task) = job.task_mut(index) {
+                task.place(A, 2, None, None);
+            }
+        }
+        job.sizes.placements =
+            [((0, 1), size(900)), ((0, 2), size(700)), ((1, 2), size(50))].into();
+        let mut sum = Amounts::default();
+        job.add_reserved(2, &mut sum);
+        assert_eq!(sum, cpu_amount(950));
     }
 }

@@ -13,6 +13,7 @@ mod sizes;
 mod sleep;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use starling_placement::Resources;
 use starling_wire::jobs::MAX_TASKS;
@@ -47,6 +48,8 @@ struct Supervision {
     scaler: Option<Scaler>,
     /// Since when the service is known to have been idle.
     idle_since: Option<Time>,
+    /// When missing reports are recorded as the reason why nothing is given back. It is repeated every hour.
+    explains_at: Option<Time>,
     /// The stragglers that were moved.
     moved: BTreeSet<u32>,
     /// The size with which tasks were placed when this owner began to act, in millicores.
@@ -56,6 +59,17 @@ struct Supervision {
 }
 
 impl Supervision {
+    /// Records why a service keeps its capacity, once reports have been missing for a minute.
+    fn note_reports(&mut self, are_missing: bool, now: Time) {
+        let due = self.explains_at.unwrap_or(now + Duration::from_secs(60));
+        self.explains_at = are_missing.then_some(due);
+        if are_missing && due <= now {
+            self.explains_at = Some(now + Duration::from_secs(3_600));
+            let text = "keeps its capacity: a node does not report, is unreachable or runs an older version";
+            self.record.add_decision(now, text.to_owned());
+        }
+    }
+
     /// Nothing is given back until the load has been seen for the whole hold time again.
     fn interrupt(&mut self) {
         self.idle_since = None;
@@ -186,7 +200,7 @@ impl Owner {
             self.judge_finish(id, &mut supervision, ctx);
         } else if state == JobState::Active && !is_paused {
             self.enforce_count(id, ctx);
-            let is_complete = self.is_fully_reported(id, &supervision.meters, ctx);
+            let is_complete = self.may_give_back(id, &mut supervision, ctx);
             match target {
                 Some(PerformanceTarget::Finish(_)) => {
                     self.check_deadline(id, &mut supervision, &mut sample, ctx)
@@ -209,11 +223,22 @@ impl Owner {
         }
     }
 
-    /// Whether this owner sees all the load of a service, and may act on its absence.
-    fn is_fully_reported(&self, id: JobId, meters: &Meters, ctx: &Ctx<'_>) -> bool {
+    /// Whether this owner may act on the absence of load.
+    fn may_give_back(&self, id: JobId, supervision: &mut Supervision, ctx: &Ctx<'_>) -> bool {
         let Some(job) = self.jobs.get(&id) else {
             return false;
         };
+        let is_reported = Self::is_fully_reported(job, &supervision.meters, ctx);
+        let can_shrink = supervision.scaler.is_some() || job.spec.sizing.sleep_after_ms.is_some();
+        supervision.note_reports(
+            can_shrink && job.counts.running > 0 && !is_reported,
+            ctx.now,
+        );
+        is_reported && !self.is_changing_version(job)
+    }
+
+    /// Whether this owner sees all the load of a service.
+    fn is_fully_reported(job: &Job, meters: &Meters, ctx: &Ctx<'_>) -> bool {
         let sizing = &job.spec.sizing;
         let needs_traffic = sizing.sleep_after_ms.is_some()
             || matches!(sizing.target, Some(PerformanceTarget::P95(_)));
@@ -232,7 +257,6 @@ impl Owner {
             knows_v9(fixed) && (!is_ingress || sources.contains(node))
         };
         has_quorum(job, ctx)
-            && !self.is_changing_version(job)
             && running.all(|(index, task)| {
                 meters
                     .current(index, task)

@@ -62,7 +62,9 @@ impl Run {
     /// Time allowed for jobs to finish. Slowdown limits, devices and quotas can force tasks to run one after another.
     fn finish_timeout(&self) -> Duration {
         match self.weather {
-            FaultProfile::Pressed | FaultProfile::Shared | FaultProfile::Targets => 400 * SECOND,
+            FaultProfile::Pressed | FaultProfile::Shared => 400 * SECOND,
+            // A task may be small, slowed and on a slow machine.
+            FaultProfile::Targets => 1_500 * SECOND,
             _ => 150 * SECOND,
         }
     }

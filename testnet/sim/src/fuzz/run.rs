@@ -95,6 +95,8 @@ fn options(rng: &mut ChaCha12Rng, weather: FaultProfile) -> Options {
     }
     if weather == FaultProfile::Targets {
         options.enable_sizing(rng.random_range(1..3));
+        // These runs are long, and most of their events would be gossip.
+        options.slow_gossip(if rng.random_bool(0.2) { 1 } else { 3 });
     }
     if weather == FaultProfile::Racked {
         for (index, machine) in options.machines.iter_mut().enumerate() {

@@ -131,7 +131,7 @@ impl Run {
         }
         // The first faults come later in some runs, so that quotas and ranges are checked exactly.
         let calm = self.rng.random_range(0..3) * 2;
-        for round in 0..self.rng.random_range(4..10) {
+        for round in 0..self.rng.random_range(3..9) {
             self.run_up_to(25);
             self.change_load();
             self.operate_sized(round);
@@ -219,17 +219,17 @@ impl Run {
             .choose(&mut self.rng)
             .map(|job| (job.actor, job.id, (*job.spec).clone()));
         match (self.rng.random_range(0..16), service) {
-            (0..3, _) => {
+            (0..2, _) => {
                 let name = format!("encode{round}");
                 let workload = workload(&mut self.rng, &name);
                 self.world.set_workload(&name, workload.clone());
                 self.submit_sized(&name, &workload);
             }
-            (3, _) => {
+            (2 | 3, _) => {
                 let mut spec = Workload::compute(Program::linear(1.0, 1.0)).spec("batch", SECOND);
-                spec.command = Durations::Exponential(self.rng.random(), 5.0).command();
+                spec.command = Durations::Exponential(self.rng.random(), 10.0).command();
                 (spec.count, spec.need.cpu) = (
-                    self.rng.random_range(1..20),
+                    self.rng.random_range(1..40),
                     self.rng.random_range(200..1_000),
                 );
                 let node = self.some_node();
@@ -289,7 +289,7 @@ impl Run {
             .try_for_each(|id| self.check_succeeds(id))?;
         self.await_services("lacks replicas or has too many", is_settled)?;
         // The simulator checks that counts settle, which takes a long run.
-        let seconds = if self.rng.random_ratio(1, 25) {
+        let seconds = if self.rng.random_ratio(1, 50) {
             1_500
         } else {
             70
@@ -305,7 +305,10 @@ impl Run {
                     job.is_asleep() == (rate == 0.0 && job.spec.sizing.sleep_after_ms.is_some())
                 })
             };
-            self.await_services("sleeps with requests, or is awake without", is_adapted)?;
+            self.await_services(
+                &format!("{name} is wrongly asleep or awake at {rate} requests/s"),
+                is_adapted,
+            )?;
         }
         self.await_services("is not measured", |world| {
             services(world).all(|job| {

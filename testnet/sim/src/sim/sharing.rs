@@ -57,8 +57,16 @@ fn is_guaranteed(spec: &JobSpec) -> bool {
 impl World {
     /// Checks invariants 1, 4 and 5 for a task that has just started.
     pub(super) fn audit_start(&mut self, at: u32, task: TaskId, spec: &JobSpec) {
-        // A replica keeps its allowance when the quota is lowered.
-        let is_growth = spec.sizing.count.is_some() && !self.audit.lowered.contains(&spec.project);
+        // A replica keeps its allowance when the quota is lowered, and an update may take that of one that is moved.
+        let is_other_version =
+            |(other, runs): (&TaskId, &Runs)| other.job != task.job && runs.spec.name == spec.name;
+        let is_growth = spec.sizing.count.is_some()
+            && !self.audit.lowered.contains(&spec.project)
+            && !self
+                .machines
+                .iter()
+                .flat_map(accounted)
+                .any(is_other_version);
         let needs_quota = spec.restart != Restart::Always || is_growth;
         let problems = [
             self.overcommitment(at),

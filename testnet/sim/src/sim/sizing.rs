@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use starling_engine::sizing::{Resize, SizingCommand};
+use starling_engine::sizing::{MEASUREMENT_INTERVAL, Resize, SizingCommand};
 use starling_engine::{Command, Event, EventKind, Input, Job, JobState};
 use starling_placement::Resources;
 use starling_wire::jobs::JobMessage;
@@ -23,9 +23,9 @@ use super::world::World;
 /// Time after a command in which the earlier settings may still be in force.
 const COMMAND_DELAY: Duration = Duration::from_secs(30);
 /// A driver that is silent for this long must have been noticed.
-const SILENCE: Duration = Duration::from_secs(20);
+const SILENCE: Duration = Duration::from_secs(25);
 /// The controller's hold time of a minute, less the time in which silence may be unnoticed.
-const HOLD: Duration = Duration::from_secs(40);
+const HOLD: Duration = Duration::from_secs(35);
 /// Maximum number of seconds until a request or a new size is known.
 const REPORT_DELAY: usize = 8;
 /// After this time of constant conditions, the count changes at most [`MAX_CHANGES`] times in each such period.
@@ -57,8 +57,10 @@ pub(super) struct SizingAudit {
 }
 
 struct Count {
-    term: u32,
+    /// The generation of the daemon, since when it has acted, and when it last did.
+    life: u32,
     acts_since: Time,
+    seen: Time,
     wanted: u32,
     /// The times of its changes in the last [`SETTLING`].
     changes: VecDeque<Time>,
@@ -289,18 +291,20 @@ impl World {
     }
 
     /// Records the count of a job on its acting owner, and returns the previous one.
-    fn note_count(&mut self, at: u32, job: JobId, (term, wanted): (u32, u32)) -> u32 {
-        let now = self.now;
+    fn note_count(&mut self, at: u32, job: JobId, wanted: u32) -> u32 {
+        let (now, life) = (self.now, self.machines.at(at).life);
         let new = || Count {
-            term,
+            life,
+            seen: now,
             acts_since: now,
             wanted,
             changes: VecDeque::new(),
         };
         let count = self.sizing.counts.entry((at, job)).or_insert_with(new);
-        if count.term != term {
-            (count.term, count.acts_since) = (term, now);
+        if count.life != life || now.since(count.seen) > 2 * MEASUREMENT_INTERVAL {
+            (count.life, count.acts_since) = (life, now);
         }
+        count.seen = now;
         count.changes.retain(|time| now.since(*time) < SETTLING);
         if count.wanted != wanted {
             count.changes.push_back(now);
@@ -322,10 +326,10 @@ impl World {
         else {
             return;
         };
-        let (id, term, wanted, sizing) = (job.id, job.term, job.wanted(), &job.spec.sizing);
+        let (id, wanted, sizing) = (job.id, job.wanted(), &job.spec.sizing);
         let is_specified =
             [sizing.pinned, sizing.count.and_then(|range| range.max)].contains(&Some(wanted));
-        let before = self.note_count(at, id, (term, wanted));
+        let before = self.note_count(at, id, wanted);
         if (wanted < before && !is_specified) || event.kind == EventKind::JobAsleep {
             let problem = self
                 .owned(at, id)
@@ -427,7 +431,7 @@ impl World {
                     && job.actor == machine.node
                     && job.spec.sizing.count.is_some()
             });
-            acting.extend(jobs.map(|job| (at, job.id, (job.term, job.wanted()))));
+            acting.extend(jobs.map(|job| (at, job.id, job.wanted())));
         }
         for (at, id, count) in acting {
             self.note_count(at, id, count);

@@ -2,6 +2,7 @@
 
 mod deadlines;
 mod faults;
+mod invariants;
 mod services;
 mod sleep;
 
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use starling_engine::sizing::{Shortfall, TargetState, TargetStatus};
 use starling_engine::{Command, EventKind, Job};
+use starling_placement::{Constraint, Operator};
 use starling_sim::load::{App, Workload};
 use starling_sim::sim::{Options, World};
 use starling_wire::sizing::{Bounds, PerformanceTarget};
@@ -41,6 +43,36 @@ fn p95() -> Sizing {
     sizing.target = Some(PerformanceTarget::P95(500_000));
     (sizing.count, sizing.cpu) = (range(1, 8), range(100, 2_000));
     sizing
+}
+
+/// Sleep after four minutes, without a target.
+fn sleeping() -> Sizing {
+    let mut sizing = Sizing::default();
+    sizing.sleep_after_ms = Some(240_000);
+    sizing
+}
+
+/// The constraint to run on one node.
+fn on(name: &str) -> Constraint {
+    Constraint {
+        key: "name".into(),
+        operator: Operator::Is,
+        values: vec![name.to_owned()],
+    }
+}
+
+/// Sets the CPU quota of the default project, and waits until it is in force.
+fn set_quota(world: &mut World, node: NodeId, cpu: u64) {
+    let quota = [("cpu".to_owned(), cpu)].into_iter().collect();
+    world.command(
+        node,
+        Command::SetProject {
+            name: String::new(),
+            weight: None,
+            quota,
+        },
+    );
+    world.run_for(15 * SECOND);
 }
 
 /// Sets a workload, and returns a job for it whose tasks are ready after three seconds.

@@ -14,7 +14,7 @@ use crate::sizing::estimate::{SizeColumn, SizeMeasurement, speed_on};
 /// A running task is learned from after the first of these times, and then at intervals that double up to the second.
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_INTERVAL: Duration = Duration::from_secs(1_800);
-/// Fewer requests say too little about their cost.
+/// The cost of fewer requests is too uncertain.
 const MIN_REQUESTS: u64 = 50;
 
 /// The sizes that right-sizing suggests, as far as the job lets it choose them.

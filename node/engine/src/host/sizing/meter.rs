@@ -16,6 +16,8 @@ use crate::sizing::{MEASUREMENT_INTERVAL, TaskSize, TaskUsage};
 const MAX_SOURCES: usize = 256;
 /// A node that has not reported its traffic for this time counts as silent.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(12);
+/// For this time after a report, lower counts are from a delayed frame. Later they are from a restarted node.
+const REORDERING_WINDOW: Duration = Duration::from_secs(3);
 /// A task with a deadline is sized ten times in the time that it has, and at least this often.
 const MAX_PACING_PERIOD: Duration = Duration::from_secs(10);
 
@@ -68,6 +70,17 @@ impl Inflow {
         if self.sources.len() == MAX_SOURCES && !self.sources.contains_key(&from) {
             return;
         }
+        let sum = |it: &RequestCounts| {
+            it.arrived
+                .saturating_add(it.done)
+                .saturating_add(it.connections)
+        };
+        let last = self.sources.get(&from);
+        if last.is_some_and(|(last, at)| {
+            sum(&traffic.counts) < sum(last) && now < *at + REORDERING_WINDOW
+        }) {
+            return;
+        }
         let first = if has_seen_start {
             RequestCounts::default()
         } else {
@@ -117,6 +130,8 @@ pub(in crate::host) struct UsageMeter {
     pub(super) last: Option<Reading>,
     /// Recent CPU use in cores.
     used: f64,
+    /// The recent time that it has waited for a CPU, relative to the rest of the time.
+    delay: f64,
     pub(super) sizer: RightSizer,
     pub(super) inflow: Inflow,
     pacer: Pacer,
@@ -158,7 +173,7 @@ impl UsageMeter {
             self.sizer
                 .observe(now.since(last.at), slowdown * cpu / seconds, usage.memory);
         }
-        self.last = Some(reading);
+        (self.last, self.delay) = (Some(reading), slowdown - 1.0);
     }
 
     /// The size with which the task meets its deadline, after `elapsed` of the `allowed` time. `most` is the greatest size
@@ -181,11 +196,13 @@ impl UsageMeter {
         pacer.start = Some((last, done));
         let ((seconds, cpu), controller) = (last.since(&start), &mut pacer.controller);
         let (elapsed, allowed) = (elapsed.as_secs_f64(), allowed.as_secs_f64());
+        let (had, used) = ((last.had - start.had) / seconds, cpu / seconds);
+        // A task that load outside the cluster keeps from its reservation could use all of it.
         controller.observe(
             seconds,
             (from, done),
-            (last.had - start.had) / seconds,
-            cpu / seconds,
+            had,
+            used.max(had.min(used * (1.0 + self.delay))),
         );
         let wanted = millis(controller.size(cores(size), elapsed, allowed)?);
         let left = controller.seconds_left(cores(wanted.min(most)));
@@ -214,6 +231,7 @@ impl UsageMeter {
         UsageReport {
             size,
             seq: self.seq,
+            delay: (1e3 * self.delay) as u32,
             wanted: self.wanted.filter(|wanted| *wanted != size),
             at: last.at,
             cpu_ms: u64::try_from(last.usage.cpu.as_millis()).unwrap_or(u64::MAX),
@@ -251,6 +269,28 @@ impl UsageMeter {
 mod tests {
     use super::*;
     use crate::testing::{A, ME, at, task};
+
+    #[test]
+    fn a_late_task_that_waits_for_the_cpu_is_not_shrunk() {
+        let size_after = |slowdown: f64| {
+            let (mut meter, mut size) = (UsageMeter::default(), 1_000);
+            for second in 1..=30 {
+                let usage = TaskUsage {
+                    cpu: Duration::from_millis(300 * second),
+                    position: Some((second, 1_000)),
+                    ..TaskUsage::default()
+                };
+                meter.read(at(second), (usage, 0), size, slowdown);
+                let times = (Duration::from_secs(second), Duration::from_secs(60));
+                size = meter
+                    .pace((size, 2_000), None, times)
+                    .unwrap_or(size)
+                    .min(2_000);
+            }
+            size
+        };
+        assert!(size_after(1.0) < 500 && size_after(3.4) >= 1_000);
+    }
 
     #[test]
     fn traffic_is_summed_over_nodes_and_a_silent_node_has_nothing_open() {

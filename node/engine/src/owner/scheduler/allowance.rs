@@ -142,15 +142,15 @@ impl Placer<'_> {
         let left = job.and_then(|job| {
             let (project, quota) = (&job.spec.project, ctx.projects.quota(&job.spec.project)?);
             let account = self.scheduler.accounts.get(project);
-            let mut jobs = account
-                .iter()
-                .flat_map(|it| &it.jobs)
-                .filter_map(|key| self.jobs.get(&key.job));
-            let unused = if jobs.any(Job::lacks_sizes) {
-                Amounts::default()
-            } else {
-                self.unused(project, quota)
-            };
+            let keys = account.iter().flat_map(|it| &it.jobs);
+            let mut unused = self.unused(project, quota);
+            for job in keys.filter_map(|key| self.jobs.get(&key.job)) {
+                if job.lacks_sizes() {
+                    unused = Amounts::default();
+                } else if job.spec.priority() > Priority::BestEffort {
+                    unused.subtract(&job.kept_for(self.unplaced(job, ctx.now).returning), 1);
+                }
+            }
             Some((
                 quota,
                 self.left_for(job, quota, (unused, &Amounts::default()), ctx),
@@ -284,7 +284,7 @@ impl Placer<'_> {
             let (unit, priority) = (quota.map(|name, _| unit.get(name)), job.spec.priority());
             let mut tasks = job.counts.starting + job.counts.running;
             if is_service(&job.spec) || job.is_resizable() {
-                let mut reserved = job.spec.amounts(unplaced.returning);
+                let mut reserved = job.kept_for(unplaced.returning);
                 job.add_reserved(std::mem::take(&mut tasks), &mut reserved);
                 report
                     .established

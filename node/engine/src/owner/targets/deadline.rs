@@ -52,12 +52,13 @@ fn obstacle(job: &Job, meter: &Meter) -> Shortfall {
         _ if missing > 0 && meter.report.spare > 0 => Shortfall::Quota,
         _ if meter
             .rates
-            .is_some_and(|rates| rates.used < 0.8 * cores(size)) =>
+            .is_some_and(|rates| rates.used < 0.8 * meter.obtainable()) =>
         {
             Shortfall::NotCpuBound
         }
         _ if job.spec.cpu_limit.is_some_and(|limit| size >= limit) => Shortfall::CpuLimit,
-        _ => Shortfall::NoCapacity(missing.max(size / 5)),
+        // The wanted size grows without bound as the deadline nears.
+        _ => Shortfall::NoCapacity(missing.clamp(size / 5, size.max(1_000))),
     }
 }
 

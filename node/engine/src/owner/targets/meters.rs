@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_placement::Resources;
-use starling_placement::sizing::RequestCounts;
+use starling_placement::sizing::{RequestCounts, cores};
 use starling_wire::sizing::{SizingMessage, UsageReport};
 use starling_wire::{Epoch, JobId, NodeId, TaskId, Time};
 
@@ -41,7 +41,8 @@ const fn counters(report: &UsageReport) -> Counters {
 pub(super) struct Meter {
     pub(super) node: NodeId,
     pub(super) report: UsageReport,
-    heard: Time,
+    /// When the last new reading arrived.
+    pub(super) heard: Time,
     /// The counters from which the next rates are computed.
     base: Counters,
     /// `None` while the placement is silent, or has reported only once.
@@ -67,6 +68,11 @@ impl Meter {
             .cpu
             .saturating_add(self.report.spare)
             .saturating_sub(self.size().cpu)
+    }
+
+    /// The cores of its reservation that it can get. Load outside the cluster may take the rest.
+    pub(super) fn obtainable(&self) -> f64 {
+        cores(self.report.size.cpu) / (1.0 + f64::from(self.report.delay) / 1e3)
     }
 
     /// The size that counts towards a quota: growth from its request, a reduction from its confirmation.
@@ -141,7 +147,11 @@ impl Meters {
             meter.base = counters(&report);
         }
         meter.request.take_if(|(seq, _)| *seq <= report.seq);
-        (meter.report, meter.heard) = (report, now);
+        // A host whose sensors have stopped repeats its last reading.
+        if report.at != meter.report.at {
+            meter.heard = now;
+        }
+        meter.report = report;
         Some(meter.charged())
     }
 

@@ -1,5 +1,6 @@
 //! `p95` and `rate` targets: grow in place, then add tasks, then move; and give capacity back.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::job::Job;
 use crate::owner::Owner;
 use crate::owner::workloads::moves::MoveReason;
 use crate::owner::workloads::rebalance::permanent_obstacle;
+use crate::owner::zones::MIN_TARGET_NODES;
 use crate::sizing::estimate::{SizeColumn, possible_hosts, speed_on};
 use crate::sizing::{Shortfall, TargetNeed, TargetSample, TargetState};
 use crate::{saved, text};
@@ -151,7 +153,7 @@ fn activity(job: &Job, meters: &Meters, goal: Goal, ctx: &Ctx<'_>) -> Vec<(u32, 
             let task = job.task(index).filter(|task| task.epoch == epoch);
             let mut activity = Activity::default();
             (activity.size, activity.speed, activity.used) = (
-                cores(meter.report.size.cpu),
+                meter.obtainable(),
                 speed_at(class, Some(meter.node), ctx),
                 rates.used,
             );
@@ -317,7 +319,8 @@ impl Owner {
         let (least, most) = count_range(job);
         let room = u32::try_from(ctx.config.max_tasks.saturating_sub(self.jobs.open_tasks()))
             .unwrap_or(u32::MAX);
-        let may_add = !is_blocked && !(job.is_updating() && limit < wanted);
+        let is_held_back = job.is_updating() && limit < wanted;
+        let may_add = !is_blocked && !is_held_back;
         let most = if may_add {
             most.min(job.len().saturating_add(room))
         } else {
@@ -416,9 +419,13 @@ impl Owner {
         self.move_replica(id, (&fleet, &change), supervision, scaler, ctx);
         let is_over_quota = fleet.is_blocked && !self.placer().is_within_quota(id, ctx);
         let spec = &self.jobs.get(&id)?.spec;
+        let (need, has_whole_cores) = (&scaler.need, change.largest >= 1_000);
+        let is_mostly_idle =
+            has_whole_cores && need.knee.is_none() && 2.0 * need.load < need.cores - change.missing;
         Some(match spec.sizing.cpu {
             _ if change.unfunded > 0 || is_over_quota => Shortfall::Quota,
             _ if fleet.is_blocked || is_refused => Shortfall::NoCapacity(millis(change.missing)),
+            _ if is_mostly_idle => Shortfall::NotCpuBound,
             Some(range) if spec.sizing.count.is_none() && range.max == Some(change.largest) => {
                 Shortfall::CpuLimit
             }
@@ -514,12 +521,12 @@ impl Owner {
             .saturating_add(millis(change.missing / worst.speed).min(fleet.limits.budget))
             .min(change.largest);
         let class = ClassId::of(&job.spec.class_name());
-        let hosts = possible_hosts(&job.spec, ctx.gossip).filter(|it| {
-            fleet
-                .replicas
-                .iter()
-                .all(|replica| replica.host != it.node.head())
-        });
+        let mut taken: BTreeSet<u64> = fleet.replicas.iter().map(|it| it.host).collect();
+        if taken.len() > MIN_TARGET_NODES {
+            taken = BTreeSet::from([worst.host]);
+        }
+        let hosts =
+            possible_hosts(&job.spec, ctx.gossip).filter(|it| !taken.contains(&it.node.head()));
         let offers = hosts.map(|it| {
             Replica::new(
                 it.load.free.cpu.min(wanted),
@@ -616,10 +623,10 @@ fn log_change(
     scaler.logged = (now, total);
     let reason = match scaler.controller.goal() {
         _ if scaler.controller.is_futile() => "more CPU did not help".to_owned(),
-        Goal::Latency(_) if now > 1.15 * rate => {
+        Goal::Latency(_) if before > 0 && total >= before && now > 1.15 * rate => {
             format!("requests rose from {rate:.0}/s to {now:.0}/s")
         }
-        Goal::Latency(_) if now < 0.85 * rate => {
+        Goal::Latency(_) if total <= before && now < 0.85 * rate => {
             format!("requests fell from {rate:.0}/s to {now:.0}/s")
         }
         _ => format!(

@@ -82,6 +82,14 @@ impl Owner {
                 .date_at(ctx.now)
                 .max(last + Duration::from_micros(1)),
         );
+        let decision = match sizing.pinned {
+            _ if sizing.specified() != job.spec.sizing.specified() => {
+                "the target or its ranges were changed".to_owned()
+            }
+            Some(count) => format!("the count was set to {count} with `scale`"),
+            None => "the count follows the target again".to_owned(),
+        };
+        self.targets.of(job).record.add_decision(ctx.now, decision);
         if job.scale.is_original() && sizing.count.is_some() {
             // A new range may change `spec.count`, from which the other owners would otherwise take the count.
             self.set_count(id, job.wanted(), ctx);
@@ -116,7 +124,13 @@ impl Owner {
         };
         let (least, most) = count_range(job);
         if !job.spec.sharing.each_node && !(least..=most).contains(&job.wanted()) {
-            self.set_count(id, job.wanted().clamp(least, most), ctx);
+            let (before, count) = (job.wanted(), job.wanted().clamp(least, most));
+            let text = format!(
+                "scaled from {before} to {}: the allowed count has changed",
+                text::tasks(count)
+            );
+            self.targets.of(job).record.add_decision(ctx.now, text);
+            self.set_count(id, count, ctx);
         }
     }
 
@@ -148,7 +162,8 @@ impl Owner {
     pub(in crate::owner) fn merge_sizing(
         &mut self,
         from: NodeId,
-        (id, scale): (JobId, Scale),
+        id: JobId,
+        (scale, was_newer): (Scale, bool),
         theirs: &SizingReplica,
         ctx: &mut Ctx<'_>,
     ) {
@@ -159,6 +174,7 @@ impl Owner {
         else {
             return;
         };
+        let has_acted = was_newer || theirs.calibration > job.sizes.calibration;
         if theirs.calibration > job.sizes.calibration {
             job.sizes.calibration = theirs.calibration;
             ctx.fx.saves.push(saved::save_job(job).lazy());
@@ -178,8 +194,8 @@ impl Owner {
             .as_ref()
             .filter(|_| other > ours)
             .filter(is_valid);
-        if from != job.actor && job.actor == ctx.me {
-            // The sender may have acted during a partition, in which this owner did not see all the load.
+        if has_acted && job.actor == ctx.me {
+            // Another owner has acted during a partition, in which this owner did not see all the load.
             self.targets.of(job).interrupt();
         }
         if (other < ours && ours.0.is_some()) || scale < job.scale {

@@ -130,11 +130,7 @@ impl Owner {
         ctx: &mut Ctx<'_>,
     ) {
         let is_within_quota = self.placer().is_within_quota(id, ctx);
-        let Some(job) = self
-            .jobs
-            .get(&id)
-            .filter(|job| job.is_resizable() && !self.workloads.has_moves(id))
-        else {
+        let Some(job) = self.jobs.get(&id).filter(|job| job.is_resizable()) else {
             return;
         };
         let (key, sizing, mut size) = (job.queue_key(), &job.spec.sizing, job.spec.need);
@@ -149,7 +145,10 @@ impl Owner {
                 true => size.cpu.min(self.largest_free(job, ctx).max(least)),
                 false => size.cpu - size.cpu / 2,
             };
-        } else if !sizes.is_empty() && self.scheduler.queued(&key).is_empty() {
+        } else if !sizes.is_empty()
+            && self.scheduler.queued(&key).is_empty()
+            && !self.workloads.has_moves(id)
+        {
             let total = sizes
                 .iter()
                 .fold(Resources::default(), |sum, size| sum.plus(size));
@@ -179,27 +178,7 @@ impl Owner {
             return;
         };
         if supervision.scaler.is_none() {
-            let total = job.placed().fold(Resources::default(), |sum, (index, _)| {
-                sum.plus(&job.size_of(index))
-            });
-            let tasks = job.counts.starting + job.counts.running;
-            let differs = |(count, before): (u32, Resources)| {
-                count == tasks
-                    && (before.cpu.abs_diff(total.cpu) > before.cpu / 5
-                        || before.memory.abs_diff(total.memory) > before.memory / 5)
-            };
-            if differs(supervision.logged) {
-                let text = format!(
-                    "resized {} to {} cores and {}MiB in total",
-                    text::tasks(tasks),
-                    text::cores(total.cpu),
-                    total.memory >> 20
-                );
-                supervision.record.add_decision(ctx.now, text);
-            }
-            if differs(supervision.logged) || supervision.logged.0 != tasks {
-                supervision.logged = (tasks, total);
-            }
+            log_sizes(job, supervision, ctx.now);
         }
         if job.spec.priority() == Priority::BestEffort
             || ctx.projects.quota(&job.spec.project).is_none()
@@ -226,4 +205,35 @@ impl Owner {
         }
         self.scheduler.on_resized();
     }
+}
+
+/// Records the sizes that hosts have chosen, once their total has changed by a fifth.
+fn log_sizes(job: &Job, supervision: &mut Supervision, now: Time) {
+    let sizes = job.placed().map(|(index, _)| job.size_of(index));
+    let total = sizes.fold(Resources::default(), |sum, size| sum.plus(&size));
+    let (tasks, (count, before)) = (job.counts.starting + job.counts.running, supervision.logged);
+    let (old, new) = (text::cores(before.cpu), text::cores(total.cpu));
+    let change = if count != tasks {
+        supervision.logged = (tasks, total);
+        return;
+    } else if before.cpu.abs_diff(total.cpu) > before.cpu / 5 {
+        let reason = if job.spec.sizing.target.is_some() {
+            "by their progress"
+        } else {
+            "by their peak use"
+        };
+        format!("from {old} to {new} cores in total, {reason}")
+    } else if before.memory.abs_diff(total.memory) > before.memory / 5 {
+        format!(
+            "from {}MiB to {}MiB in total, by their peak use",
+            before.memory >> 20,
+            total.memory >> 20
+        )
+    } else {
+        return;
+    };
+    supervision.logged = (tasks, total);
+    supervision
+        .record
+        .add_decision(now, format!("resized the tasks {change}"));
 }

@@ -43,7 +43,8 @@ impl Owner {
             return;
         }
         let after = Duration::from_millis(after);
-        if ctx.now < *supervision.idle_since.get_or_insert(ctx.now) + after {
+        let known_until = meters.active().map(|(_, meter, _)| meter.heard).min();
+        if known_until < Some(*supervision.idle_since.get_or_insert(ctx.now) + after) {
             return;
         }
         let placed: Vec<u32> = job.placed().map(|(index, _)| index).collect();

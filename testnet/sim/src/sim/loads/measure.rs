@@ -149,7 +149,10 @@ impl World {
                 let (host, task, epoch) = instance.placement;
                 let counts = load.service.counts(instance.key, ingress);
                 if has_restarted {
-                    instance.forgotten.insert(ingress, counts);
+                    // The open requests are counted again.
+                    let mut forgotten = counts;
+                    forgotten.arrived = counts.done;
+                    instance.forgotten.insert(ingress, forgotten);
                 }
                 let host = self.machines.at(host);
                 let sizing = host.placed(task, epoch).map(|runs| &runs.spec.sizing);

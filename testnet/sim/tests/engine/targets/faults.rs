@@ -1,5 +1,7 @@
 //! Targets during failovers, partitions and missing reports.
 
+use starling_sim::load::Program;
+
 use super::*;
 
 #[test]
@@ -81,7 +83,7 @@ fn nothing_shrinks_while_an_ingress_or_a_host_is_silent() {
             "{}",
             explain(&world, job)
         );
-        assert_eq!(status(&world, job).shortfall, Some(Shortfall::NoReports));
+        assert_eq!(explain(&world, job).matches("does not report").count(), 1);
         world.silence(silent, false);
         world.run_for(5 * MINUTE);
         assert_eq!(count(&world), 1, "{}", explain(&world, job));
@@ -92,6 +94,9 @@ fn nothing_shrinks_while_an_ingress_or_a_host_is_silent() {
 fn a_restarted_host_keeps_the_sizes_of_its_tasks() {
     let (mut world, nodes) = cluster(3, 1);
     let job = serve(&mut world, nodes[1], p95(), 9.0);
+    // Sizes are saved lazily.
+    nodes.iter().for_each(|node| world.silence(*node, true));
+    world.run_for(10 * SECOND);
     let (task, host, size) = world.load("web").sizes[0];
     assert_ne!(size.cpu, 1_000);
     world.kill(host, false);
@@ -100,6 +105,71 @@ fn a_restarted_host_keeps_the_sizes_of_its_tasks() {
     let mut held = world.engine(host).unwrap().held();
     assert_eq!(held.find(|it| it.task == task).unwrap().reserves, size);
     drop(held);
+    nodes.iter().for_each(|node| world.silence(*node, false));
     world.run_for(2 * MINUTE);
     assert_met(&world, job, 2);
+}
+
+#[test]
+fn a_service_without_reports_is_unmeasured() {
+    let (mut world, nodes) = cluster(3, 1);
+    let job = serve(&mut world, nodes[1], p95(), 9.0);
+    nodes.iter().for_each(|node| world.silence(*node, true));
+    world.run_for(2 * MINUTE);
+    let TargetStatus {
+        state, shortfall, ..
+    } = status(&world, job);
+    assert_eq!(
+        (state, shortfall),
+        (TargetState::Unmeasured, Some(Shortfall::NoReports))
+    );
+}
+
+#[test]
+fn a_crash_that_loses_a_reduction_does_not_overcommit_the_host() {
+    let (mut world, nodes) = cluster(5, 1);
+    let mut sizing = p95();
+    (sizing.count, sizing.cpu) = (None, range(100, 4_000));
+    let mut web = job_for(&mut world, "web", Workload::requests(APP, 32.0), sizing);
+    let workload = Workload::compute(Program::linear(1.0, 1e6));
+    let mut batch = job_for(&mut world, "batch", workload, Sizing::default());
+    (web.constraints, batch.constraints, batch.need.cpu) = (vec![on("n4")], vec![on("n4")], 10);
+    for spec in [web, batch] {
+        world.submit(nodes[0], spec).unwrap();
+        world.run_for(MINUTE);
+    }
+    assert_eq!((millicores(&world), world.load("batch").starts), (4_000, 0));
+    world.change_workload("web", |workload| workload.rate = 2.0);
+    assert!(world.run_until(5 * MINUTE, |world| world.load("batch").starts == 1));
+    world.kill(nodes[4], false);
+    world.boot(nodes[4]);
+    assert_eq!(millicores(&world), 3_990);
+    world.run_for(MINUTE);
+}
+
+/// The other replicas took the quota of one that waited for its replacement, which then could not start.
+#[test]
+fn a_drained_replica_keeps_its_part_of_the_quota() {
+    for drained in 0..3 {
+        let (mut world, nodes) = cluster(4, 1);
+        set_quota(&mut world, nodes[0], 2_500);
+        let mut sizing = p95();
+        (sizing.count, sizing.cpu) = (range(3, 3), range(100, 2_000));
+        let job = serve(&mut world, nodes[1], sizing, 2.0);
+        run_at(&mut world, 40.0, MINUTE);
+        let ((_, host, _), on, deadline) = (world.load("web").sizes[drained], true, Some(MINUTE));
+        world.command(host, Command::Drain { on, deadline });
+        assert!(
+            !world.run_until(2 * MINUTE, |world| count(world) < 3),
+            "{}",
+            explain(&world, job)
+        );
+        assert!(
+            world
+                .load("web")
+                .sizes
+                .iter()
+                .all(|(_, node, _)| *node != host)
+        );
+    }
 }

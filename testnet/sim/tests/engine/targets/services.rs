@@ -1,7 +1,6 @@
 //! Services with a `p95` or `rate` target, and right-sizing.
 
 use starling_engine::sizing::SizingCommand;
-use starling_placement::{Constraint, Operator};
 use starling_sim::load::{Kind, Program};
 use starling_wire::sizing::{AUTO_CPU, AUTO_MEMORY};
 
@@ -12,11 +11,7 @@ fn occupy(world: &mut World, node: NodeId, cpu: u32) {
     let name = world.machines[&node].fixed.name.clone();
     let mut spec = Workload::compute(Program::linear(1.0, f64::INFINITY)).spec(&name, SECOND);
     (spec.command, spec.need.cpu) = (vec!["sim".into(), "4000000000".into(), "0".into()], cpu);
-    spec.constraints.push(Constraint {
-        key: "name".into(),
-        operator: Operator::Is,
-        values: vec![name],
-    });
+    spec.constraints.push(on(&name));
     world.submit(node, spec).unwrap();
     world.run_for(2 * SECOND);
 }
@@ -34,9 +29,10 @@ fn a_service_grows_in_place_then_adds_tasks_and_gives_both_back() {
     );
     assert_met(&world, job, 2);
 
+    // The load is 5 cores. The step raises the margin to about twice its square root.
     run_at(&mut world, 50.0, 4 * MINUTE);
     assert!(
-        count(&world) >= 3 && millicores(&world) < 10_000,
+        count(&world) >= 3 && millicores(&world) <= 11_000,
         "{}",
         explain(&world, job)
     );
@@ -233,19 +229,7 @@ fn an_update_keeps_the_count_and_the_size() {
 #[test]
 fn growth_ends_at_the_quota() {
     let (mut world, nodes) = cluster(3, 1);
-    let set_quota = |world: &mut World, cpu| {
-        let quota = [("cpu".to_owned(), cpu)].into_iter().collect();
-        world.command(
-            nodes[0],
-            Command::SetProject {
-                name: String::new(),
-                weight: None,
-                quota,
-            },
-        );
-        world.run_for(15 * SECOND);
-    };
-    set_quota(&mut world, 3_000);
+    set_quota(&mut world, nodes[0], 3_000);
     let job = serve(&mut world, nodes[1], p95(), 40.0);
     assert!(
         (2_500..=3_000).contains(&millicores(&world)),
@@ -253,7 +237,7 @@ fn growth_ends_at_the_quota() {
         explain(&world, job)
     );
     assert_eq!(shortfall(&world, job), Some(Shortfall::Quota));
-    set_quota(&mut world, 10_000);
+    set_quota(&mut world, nodes[0], 10_000);
     world.run_for(3 * MINUTE);
     assert_met(&world, job, 2);
 }

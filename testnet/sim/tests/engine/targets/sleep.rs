@@ -5,12 +5,6 @@ use starling_wire::{After, Condition};
 
 use super::*;
 
-fn sleeping() -> Sizing {
-    let mut sizing = Sizing::default();
-    sizing.sleep_after_ms = Some(240_000);
-    sizing
-}
-
 #[test]
 fn an_idle_service_sleeps_and_a_request_wakes_it() {
     let mut with_target = p95();
@@ -26,7 +20,7 @@ fn an_idle_service_sleeps_and_a_request_wakes_it() {
                 (count(&world), events(&world, EventKind::JobAwake)),
                 (1, round - 1)
             );
-            world.run_for(30 * SECOND);
+            world.run_for(45 * SECOND);
             assert_eq!(
                 (count(&world), events(&world, EventKind::JobAsleep)),
                 (0, round)
@@ -126,4 +120,31 @@ fn nothing_sleeps_while_an_older_member_is_alive() {
     assert_eq!(count(&world), 1);
     world.kill(nodes[3], true);
     assert!(world.run_until(5 * MINUTE, |world| count(world) == 0));
+}
+
+/// Each periodic copy of the job from a standby owner restarted the idle time.
+#[test]
+fn a_service_sleeps_after_a_node_has_restarted() {
+    let (mut world, nodes) = cluster(4, 1);
+    serve(&mut world, nodes[1], sleeping(), 0.0);
+    for node in nodes {
+        world.kill(node, false);
+        world.run_for(5 * SECOND);
+        world.boot(node);
+        world.run_for(5 * SECOND);
+    }
+    assert!(world.run_until(6 * MINUTE, |world| count(world) == 0));
+}
+
+/// The host repeated its last reading with each audit, and the owner took that for idleness.
+#[test]
+fn nothing_sleeps_while_a_host_is_silent() {
+    let (mut world, nodes) = cluster(3, 1);
+    let mut spec = job_for(&mut world, "web", Workload::requests(APP, 0.0), sleeping());
+    spec.constraints.push(on("n2"));
+    world.submit(nodes[1], spec).unwrap();
+    world.run_for(MINUTE);
+    world.silence(nodes[2], true);
+    world.run_for(10 * MINUTE);
+    assert_eq!(count(&world), 1);
 }

@@ -143,7 +143,7 @@ impl Owner {
             self.rescale(id, copy.scale, ctx);
         }
         if let Some(sizing) = &copy.sizing {
-            self.merge_sizing(from, (id, copy.scale), sizing, ctx);
+            self.merge_sizing(from, id, (copy.scale, is_newer), sizing, ctx);
         }
     }
 }
