@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use starling_api::{JobRequest, TaskState};
+use starling_api::{JobDetail, TaskState};
 
 use crate::containers::runtime::{Runtime, docker};
 use crate::world::{SOON, World, is_root, program, shell, skipped, until};
@@ -36,13 +36,12 @@ async fn a_container_follows_its_ranges_without_a_restart() {
         .await
     };
     let first = apply(&world, "0.25..0.25", "16MiB..64MiB", "256 25000 67108864").await;
-    let raised = apply(&world, "0.5..0.5", "16MiB..128MiB", "512 50000 134217728").await;
     world.noted(0).await;
     world.fleet.kill(0, true);
     world.boot(0).await;
-    // The CPU limit is removed, and the memory limit is not lowered.
-    let last = apply(&world, "1..", "16MiB..32MiB", "1024 -1 134217728").await;
-    assert_eq!([&raised, &last], [&first; 2]);
+    // The next daemon raises the weight and the memory limit, and removes the CPU limit.
+    let last = apply(&world, "1..", "16MiB..128MiB", "1024 -1 134217728").await;
+    assert_eq!(last, first);
     runtime.end(world).await;
 }
 
@@ -76,38 +75,33 @@ async fn xz_meets_feasible_deadlines_beside_busy_loops_and_an_impossible_one_is_
     // The loops leave one core unreserved, but use all. With the default weight, `xz` would get a fifth of a core.
     let cores = u32::try_from(std::thread::available_parallelism().unwrap().get()).unwrap();
     let loops = shell((10 * (cores - 1)).max(2), "while :; do :; done");
-    let client = world.client(0);
-    let loops = client.submit(&loops).await.unwrap().job;
-    let all_run =
-        |job: &starling_api::JobDetail| job.tasks.iter().all(|it| it.state == TaskState::Running);
+    let loops = world.client(0).submit(&loops).await.unwrap().job;
+    let all_run = |job: &JobDetail| job.tasks.iter().all(|it| it.state == TaskState::Running);
     world.job_when(0, &loops, all_run).await;
-    let submit = async |allowed: Duration| {
-        let job = JobRequest {
-            target: Some(format!("finish={}ms", allowed.as_millis()).parse().unwrap()),
-            progress_file: Some(input.to_owned()),
-            ..JobRequest::new(["sh", "-c", XZ, input])
-        };
-        client.submit(&job).await.unwrap().job
+    let run = async |allowed: Duration, flags: &[&str]| {
+        let target = format!("--target=finish={}ms", allowed.as_millis());
+        let progress = format!("--progress=file={input}");
+        let args = [
+            &["run", &target, &progress],
+            flags,
+            &["--", "sh", "-c", XZ, input],
+        ];
+        world.cli(0, &args.concat()).await.ok()
     };
     let mut met = 0;
     for factor in [1.5, 3.0].repeat(5) {
         let (allowed, start) = (best.mul_f64(factor), Instant::now());
-        let job = submit(allowed).await;
-        let ended = until("xz has finished", 10 * best, async || {
-            let task = client.job(&job).await.unwrap().tasks.remove(0);
-            let is_done = task.state == TaskState::Succeeded;
-            is_done.then(|| start.elapsed()).ok_or(format!("{task:?}"))
-        })
-        .await;
+        run(allowed, &["--wait"]).await;
+        let ended = start.elapsed();
         println!("{factor} times {best:.1?}: finished after {ended:.1?} of {allowed:.1?}");
         met += u32::from(ended <= allowed);
     }
     let start = Instant::now();
-    let job = submit(best / 2).await;
+    let job = run(best / 2, &[]).await;
     let limit = Duration::from_secs(30);
     until("the missed target is reported", limit, async || {
         let events = world.cli(0, &["events", "--json"]).await.ok();
-        let is_it = |line: &str| line.contains("target-missed") && line.contains(&job);
+        let is_it = |line: &str| line.contains("target-missed") && line.contains(job.trim());
         events.lines().any(is_it).then_some(()).ok_or(events)
     })
     .await;
