@@ -48,7 +48,7 @@ impl RequestCounts {
                 ..self
             })
         };
-        difference().unwrap_or(Self {
+        difference().unwrap_or_else(|| Self {
             overdue: self.overdue,
             open: self.open,
             ..Self::default()

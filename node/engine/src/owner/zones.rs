@@ -10,11 +10,14 @@ use starling_wire::{NodeId, Restart};
 
 use crate::context::Ctx;
 use crate::job::{Job, Task};
+use crate::sizing::is_sized_by_owner;
 
 /// The label that names a node's failure domain.
 const ZONE: &str = "zone";
 /// Maximum number of replicas for which a service is placed one task at a time.
 const MAX_REPLICAS: u32 = 64;
+/// Number of nodes without a zone over which a service with a target is spread by default.
+pub(super) const MIN_TARGET_NODES: usize = 3;
 
 /// The value of a node's label `zone`, if it has one.
 pub(super) fn zone<'a>(node: &NodeId, ctx: &Ctx<'a>) -> Option<&'a str> {
@@ -116,7 +119,12 @@ impl<'a> Spread<'a> {
         {
             *spread.counts.entry(spread.domain(&node)).or_default() += 1;
         }
-        Some(spread)
+        // Beyond a few nodes, the speed of a node matters more to a target than the loss of one.
+        let is_enough = job.spec.sharing.spread.is_none()
+            && is_sized_by_owner(&job.spec.sizing)
+            && spread.counts.len() >= MIN_TARGET_NODES
+            && spread.counts.keys().all(Result::is_err);
+        (!is_enough).then_some(spread)
     }
 
     pub(super) fn domain(&self, node: &NodeId) -> Domain<'a> {

@@ -308,6 +308,11 @@ impl TaskMut<'_> {
     /// Gives up the placement on `node` without using an attempt. Later reports with its epoch no longer match.
     pub(crate) fn release_placement(&mut self, node: NodeId, reason: String, now: Time) {
         self.task.moves += 1;
+        self.retire_placement(node, reason, now);
+    }
+
+    /// Ends the placement on `node` without counting that as a move.
+    pub(crate) fn retire_placement(&mut self, node: NodeId, reason: String, now: Time) {
         self.task.epoch += 1;
         self.add_history(now, node, reason);
     }
