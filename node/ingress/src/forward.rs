@@ -60,7 +60,7 @@ pub(crate) async fn forward<S: Site>(
         };
         let sent = timeout(RESPONSE_TIMEOUT, send(stream, parts.clone(), body)).await;
         if let Some(pending) = pending {
-            // An overloaded server may refuse requests quickly. Its other errors say nothing about its capacity.
+            // An overloaded server may refuse requests quickly. Other error statuses do not indicate overload.
             let is_served =
                 matches!(&sent, Ok(Ok(it)) if it.status() != StatusCode::SERVICE_UNAVAILABLE);
             pending.finish(!is_served);

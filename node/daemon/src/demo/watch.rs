@@ -97,6 +97,11 @@ impl Watch {
             EventKind::TaskEnded => {
                 self.ended += 1;
                 bar.set_position(self.ended);
+                // A short task may finish before its start is reported.
+                let task = event.task.as_ref();
+                if let Some(again) = task.and_then(|task| self.displaced.get_mut(task)) {
+                    *again = again.or(since);
+                }
             }
             EventKind::TaskRetried => self.retried += 1,
             EventKind::TaskDisplaced => {
