@@ -296,3 +296,11 @@ fn an_update_continues_from_the_step_of_another_owner() {
         run(seed, FaultProfile::Shared);
     }
 }
+
+/// After a quota was lowered, a service grew into the allowance that a moved replica had left.
+#[test]
+fn no_task_grows_while_a_quota_is_exceeded() {
+    for seed in [333, 907] {
+        run(seed, FaultProfile::Targets);
+    }
+}

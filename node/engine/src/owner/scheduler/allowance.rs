@@ -143,7 +143,15 @@ impl Placer<'_> {
             let (project, quota) = (&job.spec.project, ctx.projects.quota(&job.spec.project)?);
             let account = self.scheduler.accounts.get(project);
             let keys = account.iter().flat_map(|it| &it.jobs);
-            let mut unused = self.unused(project, quota);
+            // After the quota was lowered, the allowances of replicas can add up to more.
+            let mut free = quota.clone();
+            if let Some(others) = account.and_then(|it| it.others.as_ref()) {
+                free.subtract(&others.guaranteed, 1);
+            }
+            free.subtract(&self.scheduler.placed(project, self.jobs).guaranteed, 1);
+            let mut unused = self
+                .unused(project, quota)
+                .map(|name, left| left.min(free.get(name)));
             for job in keys.filter_map(|key| self.jobs.get(&key.job)) {
                 if job.lacks_sizes() {
                     unused = Amounts::default();
