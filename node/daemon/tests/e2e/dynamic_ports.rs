@@ -65,7 +65,9 @@ async fn replicas_of_a_process_share_a_node() {
     let files = world.member(0).dir.join("tasks/ports");
     until("the ports are released", SOON, async || {
         let left = std::fs::read_dir(&files).unwrap().count();
-        (left == 0).then_some(()).ok_or(format!("{left} are left"))
+        (left == 0)
+            .then_some(())
+            .ok_or_else(|| format!("{left} are left"))
     })
     .await;
     world.end().await;

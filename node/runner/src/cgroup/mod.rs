@@ -392,7 +392,8 @@ impl TaskGroup {
             if result.is_ok() {
                 self.cpu_limit = limits.cpu_limit;
             }
-            result = result.and(cpu.weigh_cpu(&dir, limits.cpu_request));
+            let weighed = cpu.weigh_cpu(&dir, limits.cpu_request);
+            result = result.and(weighed);
         }
         if let Some((memory, present)) = &self.memory {
             let raised = limits.raise(Some(*present));
