@@ -317,7 +317,8 @@ impl Host {
                 &size.plus(&granted.minus(&size)),
             );
             if let Some(range) = spec.sizing.cpu.filter(|_| is_sized_by_owner(&spec.sizing)) {
-                next.cpu = range.limit(granted.cpu);
+                // The quota may not cover a minimum that was raised.
+                next.cpu = range.limit(granted.cpu).min(granted.cpu.max(size.cpu));
                 meter.wanted = None;
             }
             self.resize(task, next, &spec, ctx);

@@ -304,3 +304,9 @@ fn no_task_grows_while_a_quota_is_exceeded() {
         run(seed, FaultProfile::Targets);
     }
 }
+
+/// A host rounded a grant up to a minimum that had been raised, beyond the quota.
+#[test]
+fn a_raised_minimum_does_not_exceed_the_quota() {
+    run(1_822, FaultProfile::Targets);
+}
