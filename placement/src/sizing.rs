@@ -1,7 +1,7 @@
 //! The sizes and counts of tasks that meet a performance target. Each controller is a small value that is given
 //! measurements and returns a size; the engine decides when to ask it.
 //!
-//! CPU is in cores and time in seconds, unless a name says otherwise.
+//! CPU is in cores and time in seconds, except where another unit is stated.
 
 mod deadline;
 mod layout;

@@ -30,7 +30,10 @@ fn value(part: &Value, policy: &str, column: &str) -> f64 {
 #[test]
 fn a_target_survives_its_owner_and_costs_less_than_a_cautious_autoscaler() {
     let (code, shown, parts) = bench(&["faults", "--only", "owner killed"]);
-    assert!(code == Some(0) && shown.contains("1 aims, 0 missed"), "{shown}");
+    assert!(
+        code == Some(0) && shown.contains("1 aims, 0 missed"),
+        "{shown}"
+    );
     let [ours, theirs] = ["starling", "HPA 50%"].map(|it| value(&parts[0], it, "core-hours"));
     assert!(ours < 0.8 * theirs, "{shown}");
 }

@@ -146,7 +146,7 @@ impl ScaleUp {
     }
 
     /// The serial part of a task that used `work` CPU seconds in `seconds`, with `cores` at its disposal. `None` if it had
-    /// too few cores to tell.
+    /// too few cores to show that.
     pub fn serial_part(work: f64, seconds: f64, cores: f64) -> Option<f64> {
         let part = (seconds / work - 1.0 / cores) / (1.0 - 1.0 / cores);
         (cores >= 1.25 && part.is_finite()).then(|| part.clamp(0.0, 1.0))

@@ -154,7 +154,7 @@ impl Layout<'_> {
     /// The capacity of a task, in cores of the fastest platform.
     fn worth(&self, size: u32, speed: f64) -> f64 {
         let usable = |knee: f64| knee * (cores(size) / self.full_size()).min(1.0);
-        speed * self.need.knee.map_or(cores(size), usable)
+        speed * self.need.knee.map_or_else(|| cores(size), usable)
     }
 
     /// The size that has this capacity.

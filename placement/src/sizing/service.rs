@@ -22,7 +22,7 @@ const MARGIN_STEP: f64 = 0.15;
 /// that it settles where about this share is slow, before windows are missed.
 const MARGIN_DECAY: f64 = 0.004;
 /// A margin above this falls faster while no request is slow.
-const USUAL_MARGIN: f64 = 0.7;
+const USUAL_MARGIN: f64 = 0.9;
 const MIN_MARGIN: f64 = 0.3;
 const MAX_MARGIN: f64 = 4.0;
 /// Number of missed windows with ample capacity after which more CPU is known not to help.
@@ -371,7 +371,7 @@ impl ServiceController {
         let steps = match (is_repeated, is_busy) {
             _ if is_ample => 0.0,
             (true, true) if window.is_short => 0.0,
-            _ if window.is_overloaded || was_overloaded => 0.1,
+            _ if window.is_overloaded || was_overloaded => 0.2,
             (true, false) => 2.0,
             _ => 1.0,
         };

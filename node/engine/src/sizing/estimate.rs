@@ -126,10 +126,12 @@ pub(crate) fn estimate(
         .cpu
         .map_or(spec.need.cpu, |cpu| cpu.limit(best.facts.capacity.cpu));
     let mut count = spec.count;
-    let cpu = known.and_then(|(mean, ..)| match sizing.target {
+    let typical = hosts.iter().map(|(speed, _)| speed).sum::<f64>() / hosts.len() as f64;
+    let cpu = known.and_then(|(mean, variance, _)| match sizing.target {
         None => Some(libm::exp(mean)),
+        // It is enough for a large input on a typical node, because shrinking is always possible.
         Some(PerformanceTarget::Finish(ms)) => Some(curve?.first_size(
-            ms as f64 / 1e3,
+            ms as f64 / 1e3 * typical / speed / libm::exp(libm::sqrt(variance)),
             sizing.total.is_some() || sizing.file.is_some(),
         )),
         Some(_) => {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use starling_placement::ClassId;
 use starling_placement::sizing::{cores, is_worth_moving};
-use starling_wire::{JobId, PerformanceTarget};
+use starling_wire::{JobId, PerformanceTarget, TaskId};
 
 use super::Supervision;
 use super::meters::Meter;
@@ -60,6 +60,63 @@ fn obstacle(job: &Job, meter: &Meter) -> Shortfall {
         // The wanted size grows without bound as the deadline nears.
         _ => Shortfall::NoCapacity(missing.clamp(size / 5, size.max(1_000))),
     }
+}
+
+/// The late tasks that finish sooner on another node, each with its size there and the seconds that it would need here.
+fn plan_restarts<'a>(
+    job: &Job,
+    late: impl Iterator<Item = (u32, &'a Meter)>,
+    (elapsed, allowed): (f64, f64),
+    budget: u32,
+    ctx: &Ctx<'_>,
+) -> Vec<(TaskId, u32, f64)> {
+    let class = ClassId::of(&job.spec.class_name());
+    let mut hosts: Vec<_> = Vec::new();
+    let mut moves = Vec::new();
+    for (index, meter) in late.take(MAX_STRAGGLERS) {
+        if hosts.is_empty() {
+            hosts.extend(possible_hosts(&job.spec, ctx.gossip).map(|it| {
+                (
+                    it.node,
+                    it.load.free.cpu,
+                    speed_on(class, it.facts.platform, ctx.knowledge),
+                )
+            }));
+        }
+        let (Some(forecast), Some(left)) = (meter.report.forecast, seconds_left(meter)) else {
+            continue;
+        };
+        let speed = hosts
+            .iter()
+            .find(|(node, ..)| *node == meter.node)
+            .map_or(1.0, |(.., speed)| *speed);
+        let (size, work) = (
+            meter.size().cpu,
+            Duration::from_millis(forecast.work_ms).as_secs_f64() * speed,
+        );
+        // Speed is assumed to follow size only up to twice the size that was measured.
+        let most = meter
+            .report
+            .wanted
+            .map_or(size, |it| it.cpu)
+            .clamp(size, size.saturating_add(size.min(budget)));
+        let others = hosts.iter_mut().filter(|(node, ..)| *node != meter.node);
+        let best = others
+            .map(|(_, free, speed)| {
+                (
+                    RESTART_TIME + work / (*speed * cores(most.min(*free))),
+                    free,
+                )
+            })
+            .min_by(|a, b| a.0.total_cmp(&b.0));
+        if let Some((_, free)) =
+            best.filter(|(again, _)| is_worth_moving(elapsed, left, *again, allowed))
+        {
+            moves.push((job.task_id(index), most.min(*free), left));
+            *free -= most.min(*free);
+        }
+    }
+    moves
 }
 
 impl Owner {
@@ -182,52 +239,7 @@ impl Owner {
                 || job.spec.cpu_limit == Some(meter.size().cpu)
                 || obstacle(job, meter) == Shortfall::NotCpuBound
         });
-        let class = ClassId::of(&job.spec.class_name());
-        let mut hosts: Vec<_> = Vec::new();
-        let mut moves = Vec::new();
-        for (index, meter) in late.take(MAX_STRAGGLERS) {
-            if hosts.is_empty() {
-                hosts.extend(possible_hosts(&job.spec, ctx.gossip).map(|it| {
-                    (
-                        it.node,
-                        it.load.free.cpu,
-                        speed_on(class, it.facts.platform, ctx.knowledge),
-                    )
-                }));
-            }
-            let (Some(forecast), Some(left)) = (meter.report.forecast, seconds_left(meter)) else {
-                continue;
-            };
-            let speed = hosts
-                .iter()
-                .find(|(node, ..)| *node == meter.node)
-                .map_or(1.0, |(.., speed)| *speed);
-            let (size, work) = (
-                meter.size().cpu,
-                Duration::from_millis(forecast.work_ms).as_secs_f64() * speed,
-            );
-            // Speed is assumed to follow size only up to twice the size that was measured.
-            let most = meter
-                .report
-                .wanted
-                .map_or(size, |it| it.cpu)
-                .clamp(size, size.saturating_add(size.min(budget)));
-            let others = hosts.iter_mut().filter(|(node, ..)| *node != meter.node);
-            let best = others
-                .map(|(_, free, speed)| {
-                    (
-                        RESTART_TIME + work / (*speed * cores(most.min(*free))),
-                        free,
-                    )
-                })
-                .min_by(|a, b| a.0.total_cmp(&b.0));
-            if let Some((_, free)) =
-                best.filter(|(again, _)| is_worth_moving(elapsed, left, *again, allowed))
-            {
-                moves.push((job.task_id(index), most.min(*free), left));
-                *free -= most.min(*free);
-            }
-        }
+        let moves = plan_restarts(job, late, (elapsed, allowed), budget, ctx);
         let (spec, mut size) = (std::sync::Arc::clone(&job.spec), job.spec.need);
         size.cpu = moves
             .iter()

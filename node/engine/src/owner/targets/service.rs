@@ -1,36 +1,29 @@
 //! `p95` and `rate` targets: grow in place, then add tasks, then move; and give capacity back.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+mod moves;
+
 use std::time::Duration;
 
 use starling_placement::ClassId;
 use starling_placement::sizing::{
     Activity, Adjustment, Bounds, Goal, Limits, Replica, Requirement, ServiceController, Tuning,
-    adjust, cores, millis,
+    adjust, millis,
 };
 use starling_wire::sizing::Calibration;
 use starling_wire::{JobId, NodeId, PerformanceTarget, Time};
 
 use super::Supervision;
-use super::meters::Meters;
+use super::meters::{Meter, Meters};
 use super::settings::count_range;
 use crate::context::Ctx;
 use crate::effect::EventKind;
 use crate::job::Job;
 use crate::owner::Owner;
-use crate::owner::workloads::moves::MoveReason;
-use crate::owner::workloads::rebalance::permanent_obstacle;
-use crate::owner::zones::MIN_TARGET_NODES;
-use crate::sizing::estimate::{SizeColumn, possible_hosts, speed_on};
+use crate::sizing::estimate::{SizeColumn, speed_on};
 use crate::sizing::{Shortfall, TargetNeed, TargetSample, TargetState};
 use crate::{saved, text};
 
 const MINUTE: Duration = Duration::from_secs(60);
-/// Minimum interval between two moves of a service. It doubles with each move for speed, up to 32 times.
-const MOVE_INTERVAL: Duration = Duration::from_secs(600);
-/// A replica moves to a node that offers this much more speed or size.
-const MOVE_GAIN: f64 = 1.25;
 /// A removal that had to be undone is not repeated for this time, unless the load falls below [`SIMILAR_LOAD`].
 const SETTLING_TIME: Duration = Duration::from_secs(3_600);
 const SIMILAR_LOAD: f64 = 0.75;
@@ -172,6 +165,66 @@ fn activity(job: &Job, meters: &Meters, goal: Goal, ctx: &Ctx<'_>) -> Vec<(u32, 
     serving.collect()
 }
 
+/// Records the measured value of one period. Returns whether the tasks can be measured.
+fn measure(
+    goal: Goal,
+    tasks: &[(u32, Activity)],
+    supervision: &mut Supervision,
+    sample: &mut TargetSample,
+) -> bool {
+    let sum = |of: fn(&Activity) -> f64| tasks.iter().map(|(_, task)| of(task)).sum::<f64>();
+    let (record, meters) = (&mut supervision.record, &supervision.meters);
+    if let Goal::Rate(rate) = goal {
+        let done = sum(|it| it.done) / ServiceController::PERIOD.as_secs_f64();
+        sample.measured = (!tasks.is_empty()).then_some(done);
+        record.judge(sample.at, rate, 0.98 * rate - done);
+        return meters
+            .active()
+            .any(|(_, meter, _)| meter.report.progress > 0);
+    }
+    let arrived = sum(|it| it.arrived);
+    sample.measured = record.take_p95();
+    record.judge(sample.at, arrived, sum(|it| it.slow) - 0.05 * arrived);
+    !tasks.is_empty() && !meters.sources().is_empty()
+}
+
+/// The placed replicas that stay, with their indices.
+fn placed_replicas(job: &Job, meters: &Meters, ctx: &Ctx<'_>) -> (Vec<u32>, Vec<Replica>) {
+    let class = ClassId::of(&job.spec.class_name());
+    let staying = job.placed().filter(|(_, task)| task.leaves_at.is_none());
+    let replicas = staying.map(|(index, task)| {
+        let meter = meters.current(index, task);
+        let size = meter.map_or_else(|| job.size_of(index), Meter::size);
+        let mut replica = Replica::new(size.cpu, speed_at(class, task.node, ctx));
+        replica.spare = meter.filter(|it| it.is_fresh()).map_or(0, Meter::spare);
+        replica.is_ready = task.ready_since.is_some();
+        replica.host = task.node.map_or(0, |node| node.head());
+        (index, replica)
+    });
+    replicas.unzip()
+}
+
+/// Requests the sizes that have changed. Returns a description of each change.
+fn resize_replicas(
+    job: &mut Job,
+    fleet: &Fleet,
+    sizes: &[u32],
+    meters: &mut Meters,
+) -> Vec<String> {
+    let all = fleet.placed.iter().zip(&fleet.replicas).zip(sizes);
+    let changed = all.filter(|((_, before), cpu)| before.size != **cpu);
+    let texts = changed.map(|((index, before), cpu)| {
+        let mut size = job.size_of(*index);
+        size.cpu = *cpu;
+        meters.request(job, *index, size);
+        let name = text::task_name(job.task_id(*index), Some(&job.spec));
+        let verb = if *cpu > before.size { "grew" } else { "shrank" };
+        let (from, to) = (text::cores(before.size), text::cores(*cpu));
+        format!("{name} {verb} from {from} to {to} cores")
+    });
+    texts.collect()
+}
+
 /// The tasks of a service that count towards its capacity, and the limits of a change.
 struct Fleet {
     /// The indices of the placed replicas, which come first in `replicas`.
@@ -205,38 +258,8 @@ impl Owner {
             .filter(|scaler| scaler.controller.goal() == goal);
         let mut scaler =
             scaler.unwrap_or_else(|| Scaler::new(goal, job.sizes.calibration, ctx.now));
-        let (tasks, record) = (
-            activity(job, &supervision.meters, goal, ctx),
-            &mut supervision.record,
-        );
-        let sum = |of: fn(&Activity) -> f64| tasks.iter().map(|(_, task)| of(task)).sum::<f64>();
-        let (is_measured, mut obstacle) = match goal {
-            Goal::Rate(rate) => {
-                let (done, wanted) = (
-                    sum(|it| it.done),
-                    rate * ServiceController::PERIOD.as_secs_f64(),
-                );
-                sample.measured = (!tasks.is_empty()).then_some(rate * done / wanted);
-                record.judge(ctx.now, wanted, 0.98 * wanted - done);
-                let has_progress = supervision
-                    .meters
-                    .active()
-                    .any(|(_, meter, _)| meter.report.progress > 0);
-                (has_progress, None)
-            }
-            _ => {
-                sample.measured = record.take_p95();
-                record.judge(
-                    ctx.now,
-                    sum(|it| it.arrived),
-                    sum(|it| it.slow) - 0.05 * sum(|it| it.arrived),
-                );
-                (
-                    !tasks.is_empty() && !supervision.meters.sources().is_empty(),
-                    None,
-                )
-            }
-        };
+        let tasks = activity(job, &supervision.meters, goal, ctx);
+        let (is_measured, mut obstacle) = (measure(goal, &tasks, supervision, sample), None);
         if !is_complete || !is_measured {
             scaler.interrupt();
         }
@@ -244,7 +267,7 @@ impl Owner {
         if is_measured {
             scaler.need = scaler.controller.step(&tasks);
             let (need, cost) = (&scaler.need, scaler.controller.tuning().cost.unwrap_or(0.0));
-            record.need = Some(TargetNeed {
+            supervision.record.need = Some(TargetNeed {
                 cores: need.cores,
                 rate: need.rate,
                 cost,
@@ -281,24 +304,7 @@ impl Owner {
     ) -> Option<Fleet> {
         let budget = self.placer().growth_budget(id, ctx).cpu;
         let job = self.jobs.get(&id)?;
-        let class = ClassId::of(&job.spec.class_name());
-        let (mut placed, mut replicas) = (Vec::new(), Vec::new());
-        for (index, task) in job.placed().filter(|(_, task)| task.leaves_at.is_none()) {
-            let meter = meters.current(index, task);
-            let mut replica = Replica::new(
-                meter.map_or_else(|| job.size_of(index), |it| it.size()).cpu,
-                speed_at(class, task.node, ctx),
-            );
-            replica.spare = meter
-                .filter(|meter| meter.is_fresh())
-                .map_or(0, |meter| meter.spare());
-            (replica.is_ready, replica.host) = (
-                task.ready_since.is_some(),
-                task.node.map_or(0, |node| node.head()),
-            );
-            placed.push(index);
-            replicas.push(replica);
-        }
+        let (placed, mut replicas) = placed_replicas(job, meters, ctx);
         let (wanted, limit) = (
             job.wanted(),
             self.replica_limit(job).unwrap_or_else(|| job.wanted()),
@@ -373,27 +379,7 @@ impl Owner {
         }
         let job = self.jobs.get_mut(&id)?;
         job.sizes.unfunded.cpu = change.unfunded;
-        let mut texts = Vec::new();
-        for ((index, before), cpu) in fleet
-            .placed
-            .iter()
-            .zip(&fleet.replicas)
-            .zip(&change.sizes)
-            .filter(|((_, before), cpu)| before.size != **cpu)
-        {
-            let mut size = job.size_of(*index);
-            size.cpu = *cpu;
-            supervision.meters.request(job, *index, size);
-            let (name, verb) = (
-                text::task_name(job.task_id(*index), Some(&job.spec)),
-                if *cpu > before.size { "grew" } else { "shrank" },
-            );
-            texts.push(format!(
-                "{name} {verb} from {} to {} cores",
-                text::cores(before.size),
-                text::cores(*cpu)
-            ));
-        }
+        let texts = resize_replicas(job, &fleet, &change.sizes, &mut supervision.meters);
         if !texts.is_empty() || change.unfunded > 0 {
             self.scheduler.on_resized();
         }
@@ -481,86 +467,6 @@ impl Owner {
         };
         scaler.next_replication = ctx.now;
         Some(format!("scaled from {before} to {}", text::tasks(count)))
-    }
-
-    /// Replaces a replica whose host has refused growth for a minute, or whose node is much slower than a free one.
-    fn move_replica(
-        &mut self,
-        id: JobId,
-        (fleet, change): (&Fleet, &Adjustment),
-        supervision: &mut Supervision,
-        scaler: &mut Scaler,
-        ctx: &mut Ctx<'_>,
-    ) -> Option<()> {
-        let job = self.jobs.get(&id).filter(|_| scaler.next_move <= ctx.now)?;
-        let is_calm = fleet.replicas.iter().all(|it| it.is_ready)
-            && change.added == 0
-            && change.removed.is_none();
-        if !is_calm
-            || permanent_obstacle(&job.spec).is_some()
-            || job.spec.sharing.each_node
-            || self.is_changing_version(job)
-            || self.workloads.has_moves(id)
-            || self.replication.is_handing_over()
-        {
-            return None;
-        }
-        let is_refused = scaler
-            .refused_since
-            .is_some_and(|since| since + MINUTE <= ctx.now);
-        scaler.next_move = ctx.now + MINUTE / 6;
-        let worth =
-            |replica: &Replica| replica.speed * if is_refused { cores(replica.size) } else { 1.0 };
-        let (index, worst) = fleet
-            .placed
-            .iter()
-            .zip(&fleet.replicas)
-            .min_by(|a, b| worth(a.1).total_cmp(&worth(b.1)))?;
-        let wanted = worst
-            .size
-            .saturating_add(millis(change.missing / worst.speed).min(fleet.limits.budget))
-            .min(change.largest);
-        let class = ClassId::of(&job.spec.class_name());
-        let mut taken: BTreeSet<u64> = fleet.replicas.iter().map(|it| it.host).collect();
-        if taken.len() > MIN_TARGET_NODES {
-            taken = BTreeSet::from([worst.host]);
-        }
-        let hosts =
-            possible_hosts(&job.spec, ctx.gossip).filter(|it| !taken.contains(&it.node.head()));
-        let offers = hosts.map(|it| {
-            Replica::new(
-                it.load.free.cpu.min(wanted),
-                speed_on(class, it.facts.platform, ctx.knowledge),
-            )
-        });
-        let best = offers
-            .filter(|it| it.size >= worst.size)
-            .max_by(|a, b| worth(a).total_cmp(&worth(b)))?;
-        if worth(&best) < MOVE_GAIN * worth(worst) || fleet.limits.budget < best.size - worst.size {
-            return None;
-        }
-        scaler.next_move = ctx.now + MOVE_INTERVAL * (1 << scaler.moves.min(5));
-        scaler.moves += u32::from(!is_refused);
-        let (task, spec) = (job.task_id(*index), Arc::clone(&job.spec));
-        let why = if is_refused {
-            "its node has no free capacity"
-        } else {
-            "a faster node is free"
-        };
-        supervision.record.add_decision(
-            ctx.now,
-            format!("{} moves: {why}", text::task_name(task, Some(&spec))),
-        );
-        self.set_placement_size(
-            id,
-            starling_placement::Resources {
-                cpu: best.size,
-                ..spec.need
-            },
-            ctx,
-        );
-        self.begin_voluntary_move(task, MoveReason::Improved, ctx);
-        Some(())
     }
 
     /// Gives the controller's tuning to the other owners, and the need of a met target to the class.

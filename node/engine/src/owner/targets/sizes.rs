@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use starling_placement::sizing::millis;
 use starling_placement::{Priority, Resources};
 use starling_wire::sizing::Calibration;
 use starling_wire::{JobId, JobSpec, PerformanceTarget, Time};
@@ -15,8 +14,40 @@ use crate::owner::Owner;
 use crate::sizing::estimate::{SizeColumn, estimate, possible_hosts};
 use crate::text;
 
-/// The first size of a task with a target whose class is unknown, in cores.
-const FIRST_CPU: f64 = 1.0;
+/// The first size of a task with a target whose class is unknown, in millicores.
+///
+/// A task with a deadline takes up to twice the usual core if the cluster has that to spare. It can shrink at once, but it
+/// cannot grow when its node has filled up, and it loses its work if it moves.
+fn blind_size(spec: &JobSpec, ctx: &Ctx<'_>) -> u32 {
+    let hosts = possible_hosts(spec, ctx.gossip);
+    let free = hosts
+        .map(|node| node.load.free.cpu)
+        .fold(0, u32::saturating_add);
+    match spec.sizing.target {
+        Some(PerformanceTarget::Finish(_)) => (free / 4 / spec.count.max(1)).clamp(1_000, 2_000),
+        _ => 1_000,
+    }
+}
+
+/// The largest size with which `count` tasks that want `cpu` start. A task that starts too small grows, but one that fits
+/// nowhere waits.
+fn largest_first_size(spec: &JobSpec, cpu: u32, count: u32, ctx: &Ctx<'_>) -> Resources {
+    let hosts: Vec<_> = possible_hosts(spec, ctx.gossip).collect();
+    let free = hosts.iter().map(|node| node.load.free.cpu).max();
+    let capacities = hosts.iter().map(|node| node.facts.capacity);
+    let mut most = capacities.max_by_key(|it| it.cpu).unwrap_or(spec.need);
+    most.cpu = most.cpu.min(free.unwrap_or(0).max(cpu / 4));
+    let quota = ctx.projects.quota(&spec.project);
+    for (name, amount) in quota.iter().flat_map(|quota| quota.iter()) {
+        let each = amount / u64::from(count.max(1));
+        match name {
+            "cpu" => most.cpu = most.cpu.min(u32::try_from(each).unwrap_or(u32::MAX)),
+            "memory" => most.memory = most.memory.min(each),
+            _ => {}
+        }
+    }
+    most
+}
 
 impl Owner {
     /// Chooses the size and count with which a new job starts, from the version that it replaces or else from its class.
@@ -38,7 +69,7 @@ impl Owner {
             None => (least, spec.count),
         };
         if sizing.target.is_some() && size.cpu == least.cpu {
-            size.cpu = millis(FIRST_CPU);
+            size.cpu = blind_size(spec, ctx);
         }
         if let Some(old) = spec.replaces.and_then(|id| self.jobs.get(&id)) {
             let sizes = old.placed().map(|(index, _)| old.size_of(index));
@@ -57,32 +88,7 @@ impl Owner {
                 ..old.sizes.calibration
             };
         }
-        // A task that starts too small grows, but one that fits nowhere waits.
-        let hosts: Vec<_> = possible_hosts(spec, ctx.gossip).collect();
-        let free = hosts
-            .iter()
-            .map(|node| node.load.free.cpu)
-            .max()
-            .unwrap_or(0);
-        let mut most = hosts
-            .iter()
-            .map(|node| node.facts.capacity)
-            .max_by_key(|it| it.cpu)
-            .unwrap_or(least);
-        most.cpu = most.cpu.min(free.max(size.cpu / 4));
-        for (name, amount) in ctx
-            .projects
-            .quota(&spec.project)
-            .iter()
-            .flat_map(|quota| quota.iter())
-        {
-            let each = amount / u64::from(count.max(1));
-            match name {
-                "cpu" => most.cpu = most.cpu.min(u32::try_from(each).unwrap_or(u32::MAX)),
-                "memory" => most.memory = most.memory.min(each),
-                _ => {}
-            }
-        }
+        let most = largest_first_size(spec, size.cpu, count, ctx);
         spec.need.cpu = sizing.cpu.map_or(least.cpu, |_| size.cpu.min(most.cpu));
         spec.need.memory = sizing
             .memory
