@@ -16,6 +16,7 @@ use starling_gossip::Seed;
 use starling_placement::items::AssignedItem;
 use starling_placement::{Priority, Resources};
 use starling_wire::sharing::ProjectEntry;
+use starling_wire::sizing::SizingReplica;
 use starling_wire::{
     Epoch, JobId, JobSpec, NodeId, Outcome, Scale, TaskId, Time, UpdateProgress, VolumeCopy,
     VolumeHome, codec,
@@ -86,8 +87,6 @@ struct JobRow {
     scale: Scale,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     first_version: Option<JobId>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    sizing: Option<Box<starling_wire::sizing::SizingReplica>>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde hands it over by reference.
@@ -197,7 +196,7 @@ pub(crate) struct Read {
 impl Saved {
     pub(crate) fn read(&self) -> Result<Read, SavedError> {
         let mut read = Read::default();
-        let mut tasks = Vec::new();
+        let (mut tasks, mut sizings) = (Vec::new(), Vec::new());
         for (key, value) in &self.rows {
             match (key.as_slice(), key.get(..2)) {
                 (INCARNATION, _) => read.incarnation = value_of(value, "incarnation")?,
@@ -224,6 +223,7 @@ impl Saved {
                     let id = job_of(key).ok_or(bad_key("spec key"))?;
                     read.specs.insert(id, value_of(value, "spec")?);
                 }
+                (key, Some(b"z/")) => sizings.push((job_of(key), value_of(value, "sizing state")?)),
                 (key, Some(b"c/")) => {
                     let id = job_of(key).ok_or(bad_key("tombstone key"))?;
                     let tombstone = Tombstone {
@@ -257,6 +257,7 @@ impl Saved {
                 _ => {}
             }
         }
+        read.add_sizings(&sizings);
         read.add_tasks(tasks);
         Ok(read)
     }
@@ -267,6 +268,14 @@ const fn bad_key(what: &'static str) -> SavedError {
 }
 
 impl Read {
+    fn add_sizings(&mut self, sizings: &[(Option<JobId>, SizingReplica)]) {
+        for (id, sizing) in sizings {
+            if let Some(job) = id.and_then(|id| self.jobs.get_mut(&id)) {
+                job.restore_sizing(Some(sizing));
+            }
+        }
+    }
+
     /// Adds the tasks to their jobs, and derives each job's state.
     fn add_tasks(&mut self, tasks: Vec<(TaskId, TaskRow)>) {
         for (id, row) in tasks {
@@ -346,9 +355,13 @@ pub(crate) fn save_job(job: &Job) -> Save {
             update: job.update,
             scale: job.scale,
             first_version: job.first_version,
-            sizing: job.sizing_replica(),
         },
     )
+}
+
+/// Stores the number of task slots and the calibration of a job with sizing settings.
+pub(crate) fn save_sizing(job: &Job) -> Option<Save> {
+    Some(put(sizing_key(job.id), &job.sizing_replica()?))
 }
 
 /// Removes a job and its tasks.
@@ -361,7 +374,8 @@ pub(crate) fn forget_job(job: &Job) -> impl Iterator<Item = Save> {
         })
         .map(move |index| remove(task_key(b"t/", TaskId { job: id, index })))
         .collect::<Vec<_>>();
-    tasks.into_iter().chain([remove(job_key(id))])
+    let sizing = (!job.spec.sizing.is_default()).then(|| remove(sizing_key(id)));
+    tasks.into_iter().chain(sizing).chain([remove(job_key(id))])
 }
 
 pub(crate) fn save_task(id: TaskId, task: &Task) -> Save {
@@ -475,7 +489,6 @@ fn job(id: JobId, row: JobRow) -> Job {
         ..Job::new(id, row.spec.into(), taker, row.owners, row.submitted)
     };
     job.rescale(scale);
-    job.restore_sizing(row.sizing.as_deref());
     job
 }
 
@@ -526,6 +539,10 @@ fn value_of<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, 
 
 fn job_key(id: JobId) -> Vec<u8> {
     [b"j/".as_slice(), &id.0.to_be_bytes()].concat()
+}
+
+fn sizing_key(id: JobId) -> Vec<u8> {
+    [b"z/".as_slice(), &id.0.to_be_bytes()].concat()
 }
 
 fn spec_key(id: JobId) -> Vec<u8> {

@@ -45,7 +45,6 @@ fn sample() -> Job {
             planned: 0,
             update: UpdateProgress::default(),
             scale: Scale::default(),
-            sizing: None,
             first_version: None,
             over_since: None,
         },

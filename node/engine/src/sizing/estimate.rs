@@ -1,11 +1,12 @@
 //! First sizes and predicted durations, from the measurements of a job's class.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use starling_gossip::Gossip;
 use starling_placement::plan::CachedNode;
 use starling_placement::sizing::{ScaleUp, cores, millis};
-use starling_placement::{ClassId, Column, Resources, could_ever};
+use starling_placement::{ClassId, Column, could_ever};
 use starling_wire::observation::column_name;
 use starling_wire::{JobSpec, NodeId, PerformanceTarget};
 
@@ -87,6 +88,37 @@ pub(crate) fn possible_hosts<'a>(
     nodes.filter(move |node| !node.load.draining && could_ever(&need, &node.facts).is_ok())
 }
 
+/// The run time of a class on a platform of this speed, as a function of the size.
+fn scale_up(spec: &JobSpec, speed: f64, gossip: &Gossip) -> Option<ScaleUp> {
+    let work = SizeColumn::Work.typical(spec, gossip)?;
+    let serial = SizeColumn::Serial.summary(spec, gossip);
+    Some(ScaleUp::new(
+        work / speed,
+        serial.map_or(0.0, |(mean, ..)| mean),
+    ))
+}
+
+/// The interval of the run time of a task that reserves `size` millicores, on a node with `idle` ones.
+fn run_time(
+    spec: &JobSpec,
+    curve: ScaleUp,
+    (size, idle): (u32, u32),
+    gossip: &Gossip,
+) -> Option<RangeInclusive<Duration>> {
+    let (_, variance, runs) = SizeColumn::Work.summary(spec, gossip)?;
+    let variance = variance + PRIOR_DEVIATION * PRIOR_DEVIATION / runs.max(1.0);
+    let spread = libm::exp(INTERVAL * libm::sqrt(variance));
+    // A task also gets the idle CPU that it can use.
+    let (class, column) = (spec.class_name(), column_name(Column::Threads));
+    let threads = gossip
+        .observations()
+        .summary(&class, &column, gossip.date());
+    let idle = cores(idle.min(spec.cpu_limit.unwrap_or(u32::MAX)));
+    let most = cores(size).max(threads.map_or(0.0, |it| it.mean).min(idle));
+    let span = |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+    Some(span(curve.seconds(most) / spread)..=span(curve.seconds(cores(size)) * spread))
+}
+
 /// The size and duration of a job's tasks, if its class has been measured.
 #[allow(
     clippy::cast_possible_truncation,
@@ -111,20 +143,14 @@ pub(crate) fn estimate(
         Some(PerformanceTarget::Finish(_)) => SizeColumn::Work,
         Some(_) => SizeColumn::Need,
     };
-    let (known, memory) = (
-        column.summary(spec, gossip),
-        SizeColumn::Memory.summary(spec, gossip),
-    );
+    let known = column.summary(spec, gossip);
+    let memory = SizeColumn::Memory.summary(spec, gossip);
     let runs = known.or(memory)?.2;
-    let curve = SizeColumn::Work.typical(spec, gossip).map(|work| {
-        let serial = SizeColumn::Serial
-            .summary(spec, gossip)
-            .map_or(0.0, |(mean, ..)| mean);
-        ScaleUp::new(work / speed, serial)
-    });
+    let curve = scale_up(spec, *speed, gossip);
+    let capacity = best.facts.capacity;
     let largest = sizing
         .cpu
-        .map_or(spec.need.cpu, |cpu| cpu.limit(best.facts.capacity.cpu));
+        .map_or(spec.need.cpu, |it| it.limit(capacity.cpu));
     let mut count = spec.count;
     let typical = hosts.iter().map(|(speed, _)| speed).sum::<f64>() / hosts.len() as f64;
     let cpu = known.and_then(|(mean, variance, _)| match sizing.target {
@@ -136,60 +162,27 @@ pub(crate) fn estimate(
         )),
         Some(_) => {
             let total = libm::exp(mean) / speed;
-            let each = SizeColumn::Knee
-                .typical(spec, gossip)
-                .unwrap_or(f64::INFINITY)
-                .min(cores(largest));
-            count = sizing
-                .count
-                .map_or(count, |range| range.limit(libm::ceil(total / each) as u32));
+            let knee = SizeColumn::Knee.typical(spec, gossip);
+            let tasks = libm::ceil(total / knee.unwrap_or(f64::INFINITY).min(cores(largest)));
+            count = sizing.count.map_or(count, |it| it.limit(tasks as u32));
             Some(total / f64::from(count))
         }
     });
-    let memory = memory.map(|(mean, ..)| {
-        (libm::ceil(libm::exp(mean)) as u64)
-            .saturating_mul(1 << 20)
-            .min(best.facts.capacity.memory)
-    });
-    let size = Resources {
-        cpu: sizing.cpu.zip(cpu).map_or(spec.need.cpu, |(range, cpu)| {
-            range.limit(millis(cpu).min(largest))
-        }),
-        memory: sizing
-            .memory
-            .zip(memory)
-            .map_or(spec.need.memory, |(range, memory)| range.limit(memory)),
-        disk: spec.need.disk,
-    };
+    let mut size = spec.need;
+    if let Some((range, cpu)) = sizing.cpu.zip(cpu) {
+        size.cpu = range.limit(millis(cpu).min(largest));
+    }
+    if let Some((range, (mean, ..))) = sizing.memory.zip(memory) {
+        let bytes = (libm::ceil(libm::exp(mean)) as u64).saturating_mul(1 << 20);
+        size.memory = range.limit(bytes.min(capacity.memory));
+    }
     let duration =
-        curve
-            .zip(SizeColumn::Work.summary(spec, gossip))
-            .map(|(curve, (_, variance, runs))| {
-                let spread = libm::exp(
-                    INTERVAL
-                        * libm::sqrt(variance + PRIOR_DEVIATION * PRIOR_DEVIATION / runs.max(1.0)),
-                );
-                // A task also gets the idle CPU that it can use.
-                let threads = gossip.observations().summary(
-                    &spec.class_name(),
-                    &column_name(Column::Threads),
-                    gossip.date(),
-                );
-                let idle = threads.map_or(0.0, |it| it.mean).min(cores(
-                    best.load.idle_cpu.min(spec.cpu_limit.unwrap_or(u32::MAX)),
-                ));
-                let span =
-                    |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
-                span(curve.seconds(cores(size.cpu).max(idle)) / spread)
-                    ..=span(curve.seconds(cores(size.cpu)) * spread)
-            });
+        curve.and_then(|curve| run_time(spec, curve, (size.cpu, best.load.idle_cpu), gossip));
+    let is_faster = hosts.iter().any(|(other, _)| *other < 0.95 * speed);
     Some(SizeEstimate {
         size,
         count,
-        node: hosts
-            .iter()
-            .any(|(other, _)| *other < 0.95 * speed)
-            .then_some(best.node),
+        node: is_faster.then_some(best.node),
         duration,
         runs: libm::round(runs).max(1.0) as u32,
     })

@@ -16,7 +16,7 @@ use super::Supervision;
 use super::meters::{Meter, Meters};
 use super::settings::count_range;
 use crate::context::Ctx;
-use crate::effect::EventKind;
+use crate::effect::{EventKind, Save};
 use crate::job::Job;
 use crate::owner::Owner;
 use crate::sizing::estimate::{SizeColumn, speed_on};
@@ -508,7 +508,7 @@ impl Owner {
                 .any(|(old, new): &(u64, u64)| old.abs_diff(*new) > old / 10)
         {
             (job.sizes.calibration, scaler.next_replication) = (next, ctx.now + MINUTE);
-            ctx.fx.saves.push(saved::save_job(job).lazy());
+            ctx.fx.saves.extend(saved::save_sizing(job).map(Save::lazy));
             self.replication.broadcast_state(job, None, ctx.me);
         }
     }

@@ -7,7 +7,7 @@ use starling_wire::sizing::{SizingMessage, SizingReplica};
 use starling_wire::{JobId, JobSpec, NodeId, Scale, Sizing, SpecError};
 
 use crate::context::Ctx;
-use crate::effect::{CommandError, Reply};
+use crate::effect::{CommandError, Reply, Save};
 use crate::job::{Job, JobState};
 use crate::owner::Owner;
 use crate::sizing::SizingCommand;
@@ -177,7 +177,7 @@ impl Owner {
         let has_acted = was_newer || theirs.calibration > job.sizes.calibration;
         if theirs.calibration > job.sizes.calibration {
             job.sizes.calibration = theirs.calibration;
-            ctx.fx.saves.push(saved::save_job(job).lazy());
+            ctx.fx.saves.extend(saved::save_sizing(job).map(Save::lazy));
         }
         let version = |sizing: &Sizing| (sizing.changed, sizing.pinned);
         let (ours, other) = (

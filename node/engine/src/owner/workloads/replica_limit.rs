@@ -252,6 +252,7 @@ impl Owner {
         }
         if let Some(job) = self.jobs.get(&id) {
             ctx.fx.saves.push(saved::save_job(job));
+            ctx.fx.saves.extend(saved::save_sizing(job));
         }
     }
 }

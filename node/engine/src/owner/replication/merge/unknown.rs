@@ -97,6 +97,7 @@ impl Owner {
         job.rescale(copy.scale);
         job.restore_sizing(copy.sizing.as_deref());
         ctx.fx.saves.push(saved::save_job(&job));
+        ctx.fx.saves.extend(saved::save_sizing(&job));
         self.replication.add_job(&job, ctx.me);
 
         self.workloads.add_job(&job);
