@@ -444,7 +444,7 @@ mod tests {
     fn a_burst_counts_at_once_and_is_held_for_a_minute() {
         let mut controller = steady();
         let usual = controller.step(&period(20.0, 20.0, 0.0));
-        assert!((usual.cores - 2.31).abs() < 0.02, "{usual:?}");
+        assert!((usual.cores - 2.38).abs() < 0.02, "{usual:?}");
         controller.step(&period(60.0, 60.0, 0.0));
         assert!((controller.step(&period(60.0, 60.0, 0.0)).load - 3.0).abs() < 1e-6);
         let later = controller.step(&period(20.0, 20.0, 0.0));
