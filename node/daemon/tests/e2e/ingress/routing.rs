@@ -55,9 +55,11 @@ async fn requests_reach_tasks_on_other_nodes_by_name_and_path() {
     world.formed(3).await;
     let (at, _) = listeners(&world, 0).await;
     let submit = async |job| world.client(1).submit(&job).await.unwrap().job;
+    let api = submit(service("api", 2, &["app.example.com/api"])).await;
+    // Until it answers, its path would be routed to the other services.
+    all_answer(at, "app.example.com", "/api", 1).await;
     let one = submit(service("one", 1, &["App.example.com"])).await;
     let two = submit(service("two", 2, &["app.example.com"])).await;
-    let api = submit(service("api", 2, &["app.example.com/api"])).await;
     all_answer(at, "app.example.com", "/", 2).await;
 
     let mut asked = get("app.example.com:8080", "/api/x?y=1");
