@@ -5,4 +5,4 @@ pub const NOTIFY: &str = "notify";
 /// The label of a node whose containers can resolve the names of containers on other nodes.
 pub const CONTAINER_NAMES: &str = "container-names";
 /// The label of a node that runs an ingress. Owners expect traffic reports from such nodes.
-pub const INGRESS: &str = "ingress-traffic";
+pub const INGRESS: &str = "published-names";

@@ -93,9 +93,6 @@ pub struct UsageReport {
     /// Its CPU time at that reading, in milliseconds.
     #[serde(rename = "u")]
     pub cpu_ms: u64,
-    /// Its working set in bytes.
-    #[serde(rename = "m")]
-    pub memory: u64,
     /// Its progress in thousandths of a unit.
     #[serde(rename = "p", skip_serializing_if = "is_default")]
     pub progress: u64,

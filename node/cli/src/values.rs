@@ -147,7 +147,6 @@ pub fn label(text: &str) -> Result<(String, String), String> {
         "processes",
         "services",
         starling_spec::labels::NOTIFY,
-        starling_spec::labels::INGRESS,
         starling_spec::labels::CONTAINER_NAMES,
     ];
     if own.contains(&key) {

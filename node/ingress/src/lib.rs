@@ -51,7 +51,7 @@ pub use start::{IngressListeners, OpenError, Settings};
 pub use traefik::traefik;
 
 /// The node label that identifies ingress nodes.
-pub const LABEL: &str = "published-names";
+pub const LABEL: &str = starling_wire::labels::INGRESS;
 /// The label's values for nodes that order certificates, and for those that do not.
 pub const CERTIFIED: &str = "certified";
 pub const SERVED: &str = "served";

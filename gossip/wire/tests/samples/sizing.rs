@@ -41,7 +41,6 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         wanted: Some(size),
         at: Time(8),
         cpu_ms: 1_500,
-        memory: 1 << 20,
         progress: 4_000,
         counts,
         latencies: latencies.clone(),

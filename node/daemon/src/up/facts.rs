@@ -30,7 +30,6 @@ pub(super) fn node_static(
             None => starling_ingress::SERVED,
         };
         labels.insert(starling_ingress::LABEL.to_owned(), role.to_owned());
-        labels.insert(starling_spec::labels::INGRESS.to_owned(), "yes".to_owned());
     }
     // Creating network namespaces requires root.
     if rustix::process::geteuid().is_root() {

@@ -51,7 +51,7 @@ pub(super) async fn follow(
             Err(error) => {
                 if !std::mem::replace(&mut has_warned, true) {
                     let error = describe_error(&error);
-                    tracing::warn!(%name, %error, "cannot resize a container; retrying (Podman needs version 5.1 or later)");
+                    tracing::warn!(%name, %error, "cannot resize a container; retrying (an older Podman cannot update containers)");
                 }
                 let changed = timeout(RETRY_DELAY, wanted.changed()).await;
                 changed.unwrap_or(Ok(()))

@@ -235,7 +235,6 @@ impl UsageMeter {
             wanted: self.wanted.filter(|wanted| *wanted != size),
             at: last.at,
             cpu_ms: u64::try_from(last.usage.cpu.as_millis()).unwrap_or(u64::MAX),
-            memory: last.usage.memory,
             progress: last.progress,
             counts: last.counts,
             latencies: std::mem::take(&mut self.inflow.latencies),
