@@ -85,6 +85,14 @@ impl CallReply {
             .map_err(|error| interrupted(self.peer, error.to_string()))
     }
 
+    /// Marks the response as complete, and waits until the caller has closed the call. That takes one round trip, plus
+    /// the time for which the response is queued on its way.
+    pub async fn finish_and_wait(mut self) -> Result<(), NetError> {
+        self.write(&[&END.to_be_bytes()]).await?;
+        self.caller_gone().await;
+        Ok(())
+    }
+
     /// Waits until the caller disconnects. A response that can be idle for long periods, such as a followed log, has no
     /// other way to detect this.
     pub async fn caller_gone(&mut self) {
