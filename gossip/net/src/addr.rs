@@ -3,13 +3,14 @@
 //! they reach a transport.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use libp2p::multiaddr::Protocol;
 use libp2p::multihash::Multihash;
 use libp2p::{Multiaddr, PeerId};
 use starling_types::NodeId;
 
-use crate::NetError;
+use crate::{NetError, host, relay};
 
 /// The prefix of a 32-byte Ed25519 public key in libp2p's protobuf encoding.
 const KEY_PREFIX: [u8; 4] = [0x08, 0x01, 0x12, 0x20];
@@ -22,12 +23,18 @@ const BRIDGES: [&str; 8] = [
     "docker", "br-", "veth", "virbr", "cni", "flannel", "podman", "lxcbr",
 ];
 
-/// Checks that `addr` is an address that this build can listen on or dial. The error shows the expected format.
+/// Checks that `addr` is an IP address and port that this build can listen on or dial. The error shows the expected
+/// format.
 pub fn check_addr(addr: &str) -> Result<(), NetError> {
     parse(addr).map(drop)
 }
 
-/// The address without a trailing `/p2p/..`, if this build can use it.
+/// Whether a node's address leads through a relay. Such a node may be behind NAT or a firewall.
+pub fn is_relay_addr(addr: &str) -> bool {
+    addr.ends_with("/p2p-circuit")
+}
+
+/// The address without a trailing `/p2p/..`, if this build can listen on it.
 pub(crate) fn parse(text: &str) -> Result<Multiaddr, NetError> {
     let bad = |problem: &str| NetError::BadAddress {
         addr: text.chars().take(200).collect(),
@@ -47,7 +54,7 @@ pub(crate) fn parse(text: &str) -> Result<Multiaddr, NetError> {
             Protocol::Dns(_) | Protocol::Dns4(_) | Protocol::Dns6(_) | Protocol::Dnsaddr(_),
             ..,
         ] => Err(bad(
-            "host names are not supported, so use the host's IP address",
+            "a host name is not allowed here, so use the host's IP address",
         )),
         [Protocol::Ip4(_) | Protocol::Ip6(_), Protocol::Tcp(_)] => Ok(addr),
         #[cfg(feature = "quic")]
@@ -72,25 +79,50 @@ pub(crate) fn parse(text: &str) -> Result<Multiaddr, NetError> {
     }
 }
 
-/// Parses an address for dialing `peer`. It must have a specific IP address and port, and must not name another node.
+/// Parses an address for dialing `peer`. It must name a relay, or a specific host and port. It must not name another
+/// node as the destination.
 pub(crate) fn parse_dial(text: &str, peer: PeerId) -> Result<Multiaddr, NetError> {
-    let addr = parse(text)?;
+    let (addr, named) = match text.trim().parse().map(split_peer) {
+        Ok((addr, named)) if host::name_of(&addr).is_some() || relay::relay_of(&addr).is_some() => {
+            (addr, named)
+        }
+        other => (parse(text)?, other.ok().and_then(|(_, named)| named)),
+    };
     let bad = |problem: &str| {
         Err(NetError::BadAddress {
             addr: text.chars().take(200).collect(),
             problem: problem.to_owned(),
         })
     };
-    let named = text.trim().parse().ok().and_then(|full| split_peer(full).1);
     if named.is_some_and(|named| named != peer) {
         return bad("its /p2p/ part names a different node");
     }
     match socket(&addr) {
         Some(socket) if socket.port() == 0 => bad("port 0 cannot be dialed"),
-        Some(socket) if socket.ip().is_unspecified() => bad("a wildcard address cannot be dialed"),
-        Some(socket) if socket.ip().is_multicast() => bad("a multicast address cannot be dialed"),
+        Some(socket) if !is_dialable(socket.ip()) => {
+            bad("a wildcard or multicast address cannot be dialed")
+        }
         _ => Ok(addr),
     }
+}
+
+/// Whether the IP address denotes one machine.
+pub(crate) const fn is_dialable(ip: IpAddr) -> bool {
+    !ip.is_unspecified() && !ip.is_multicast()
+}
+
+/// Whether the IP address is outside the ranges for private networks.
+pub(crate) const fn is_public(ip: IpAddr) -> bool {
+    match ip {
+        // 100.64.0.0/10 is for carrier-grade NAT, and is also used by VPNs.
+        IpAddr::V4(ip) => !ip.is_private() && !matches!(ip.octets(), [100, 64..128, ..]),
+        IpAddr::V6(ip) => !ip.is_unique_local(),
+    }
+}
+
+/// Whether the address is IPv6 link-local. Every interface has one, including that of each container.
+pub(crate) fn is_link_local(addr: &Multiaddr) -> bool {
+    matches!(addr.iter().next(), Some(Protocol::Ip6(ip)) if ip.is_unicast_link_local())
 }
 
 /// The address without its trailing `/p2p/PEER`, and that peer.
@@ -137,28 +169,87 @@ pub(crate) fn node_of(peer: &PeerId) -> Option<NodeId> {
     Some(NodeId(key.try_into().ok()?))
 }
 
-/// The addresses of container and virtual-machine bridges on this machine, now.
-pub(crate) fn bridge_addrs() -> Vec<IpAddr> {
-    let Ok(networks) = sysinfo::Networks::new_with_refreshed_list() else {
-        return Vec::new();
-    };
-    networks
-        .iter()
-        .filter(|(name, _)| {
-            let name = name.to_string_lossy();
-            BRIDGES.iter().any(|bridge| name.starts_with(bridge))
-        })
-        .flat_map(|(_, network)| network.ip_networks().iter().map(|ip| ip.addr))
-        .collect()
+/// A snapshot of this machine's network interfaces.
+#[derive(Default)]
+pub(crate) struct Interfaces {
+    /// The addresses of container and virtual-machine bridges.
+    bridges: Vec<IpAddr>,
+    /// The address and prefix length of every interface.
+    subnets: Vec<(IpAddr, u8)>,
 }
 
-/// Whether other machines might reach the address.
-pub(crate) fn reachable(addr: &Multiaddr, bridges: &[IpAddr]) -> bool {
-    socket(addr).is_some_and(|socket| {
-        let ip = socket.ip();
-        let link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-        !ip.is_loopback() && !ip.is_unspecified() && !link_local && !bridges.contains(&ip)
-    })
+impl Interfaces {
+    pub(crate) fn read() -> Self {
+        let mut found = Self::default();
+        let Ok(networks) = sysinfo::Networks::new_with_refreshed_list() else {
+            return found;
+        };
+        for (name, network) in networks.iter() {
+            let name = name.to_string_lossy();
+            for ip in network.ip_networks() {
+                found.subnets.push((ip.addr, ip.prefix));
+                if BRIDGES.iter().any(|bridge| name.starts_with(bridge)) {
+                    found.bridges.push(ip.addr);
+                }
+            }
+        }
+        found
+    }
+
+    /// Whether other machines might reach the address.
+    pub(crate) fn is_reachable(&self, addr: &Multiaddr) -> bool {
+        socket(addr).is_some_and(|socket| {
+            let ip = socket.ip();
+            !ip.is_loopback()
+                && !ip.is_unspecified()
+                && !is_link_local(addr)
+                && !self.bridges.contains(&ip)
+        })
+    }
+
+    /// Whether packets to `ip` pass through no router.
+    pub(crate) fn is_on_link(&self, ip: IpAddr) -> bool {
+        let common_bits = |own: IpAddr| match (own, ip) {
+            (IpAddr::V4(a), IpAddr::V4(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
+            (IpAddr::V6(a), IpAddr::V6(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
+            _ => None,
+        };
+        let mut subnets = self.subnets.iter();
+        ip.is_loopback() || subnets.any(|&(own, prefix)| common_bits(own) >= Some(prefix.into()))
+    }
+}
+
+/// The addresses at which peers can dial this node, shared by the driver and the handles.
+#[derive(Default)]
+pub(crate) struct Published(Mutex<OwnAddrs>);
+
+/// The parts of [`Published`].
+#[derive(Default)]
+pub(crate) struct OwnAddrs {
+    /// The addresses of this machine's interfaces, IPv4 first.
+    pub(crate) interfaces: Vec<String>,
+    pub(crate) advertised: Vec<String>,
+    pub(crate) circuits: Vec<String>,
+}
+
+impl Published {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, OwnAddrs> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// All addresses. Peers try only the first eight, so further interfaces come last. One interface comes first,
+    /// because other programs take the first address for the one at which tasks listen.
+    pub(crate) fn list(&self) -> Vec<String> {
+        let own = self.lock();
+        let (first, further) = own.interfaces.split_at(own.interfaces.len().min(1));
+        let mut all = Vec::new();
+        for addr in [first, &own.advertised, &own.circuits, further].concat() {
+            if !all.contains(&addr) {
+                all.push(addr);
+            }
+        }
+        all
+    }
 }
 
 #[cfg(test)]
@@ -223,9 +314,32 @@ mod tests {
     }
 
     #[test]
+    fn an_address_is_on_link_only_within_a_local_subnet() {
+        let subnets = [("192.168.1.5", 24), ("10.0.0.1", 32), ("fd00:1::5", 64)];
+        let interfaces = Interfaces {
+            bridges: Vec::new(),
+            subnets: subnets.map(|(ip, bits)| (ip.parse().unwrap(), bits)).into(),
+        };
+        let is_on_link = |ip: &str| interfaces.is_on_link(ip.parse().unwrap());
+        assert!(
+            ["192.168.1.200", "10.0.0.1", "fd00:1::9", "127.0.0.1"]
+                .into_iter()
+                .all(is_on_link)
+        );
+        assert!(
+            !["192.168.0.5", "10.0.0.2", "fd00:2::5"]
+                .into_iter()
+                .any(is_on_link)
+        );
+    }
+
+    #[test]
     fn local_only_addresses_are_not_reachable() {
-        let bridges = ["172.17.0.1".parse().unwrap()];
-        let ok = |addr: &str| reachable(&addr.parse().unwrap(), &bridges);
+        let interfaces = Interfaces {
+            bridges: vec!["172.17.0.1".parse().unwrap()],
+            subnets: Vec::new(),
+        };
+        let ok = |addr: &str| interfaces.is_reachable(&addr.parse().unwrap());
         assert!(ok("/ip4/192.168.1.5/tcp/4310") && ok("/ip6/2001:db8::1/tcp/4310"));
         assert!(!ok("/ip4/127.0.0.1/tcp/4310") && !ok("/ip6/::1/tcp/4310"));
         assert!(!ok("/ip4/172.17.0.1/tcp/4310") && !ok("/ip6/fe80::1/tcp/4310"));

@@ -1,19 +1,20 @@
 //! The libp2p behaviours of a node, and its swarm. The set is deliberately small, because each behaviour adds build
 //! time and per-connection overhead.
 
-use std::num::NonZeroU8;
+use std::sync::Arc;
 use std::time::Duration;
 
 use libp2p::connection_limits::{self, ConnectionLimits};
 use libp2p::identity::Keypair;
 use libp2p::swarm::behaviour::toggle::Toggle;
 use libp2p::swarm::{self, NetworkBehaviour, Swarm};
-use libp2p::{identify, mdns, ping};
+use libp2p::{dcutr, identify, mdns, ping, relay};
 
+use crate::router::Router;
 use crate::{NetConfig, NetError, streams, upgrade};
 
-/// Maximum number of connections per peer. Simultaneous dials create two, and dead connections can linger.
-const MAX_CONNECTIONS_PER_PEER: u32 = 8;
+/// Maximum number of connections per peer. Slow dials create one per address, and dead connections can linger.
+const MAX_CONNECTIONS_PER_PEER: u32 = 16;
 
 /// Maximum number of connections in total. It exceeds the number of links that a view needs; the engine closes the
 /// others.
@@ -21,9 +22,6 @@ const MAX_CONNECTIONS: u32 = 2048;
 
 /// Maximum number of pending handshakes in each direction.
 const MAX_PENDING: u32 = 256;
-
-/// Maximum number of addresses dialed per peer. All are dialed concurrently.
-pub(crate) const DIAL_ADDRS: u8 = 8;
 
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,10 +41,17 @@ pub(crate) struct Behaviour {
     ping: ping::Behaviour,
     identify: identify::Behaviour,
     mdns: Toggle<mdns::tokio::Behaviour>,
+    relay_server: relay::Behaviour,
+    relay_client: relay::client::Behaviour,
+    dcutr: dcutr::Behaviour,
 }
 
 /// The swarm of a node.
-pub(crate) fn swarm(key: &Keypair, config: &NetConfig) -> Result<Swarm<Behaviour>, NetError> {
+pub(crate) fn swarm(
+    key: &Keypair,
+    config: &NetConfig,
+    router: &Arc<Router>,
+) -> Result<Swarm<Behaviour>, NetError> {
     let me = key.public().to_peer_id();
     let limits = ConnectionLimits::default()
         .with_max_established_per_peer(Some(MAX_CONNECTIONS_PER_PEER))
@@ -71,21 +76,23 @@ pub(crate) fn swarm(key: &Keypair, config: &NetConfig) -> Result<Swarm<Behaviour
         )
         .ok()
     });
+    let (circuits, relay_client) = relay::client::new(me);
     let behaviour = Behaviour {
         limits: connection_limits::Behaviour::new(limits),
         streams: streams::Behaviour::default(),
         ping: ping::Behaviour::new(ping),
         identify: identify::Behaviour::new(identify),
         mdns: mdns.into(),
+        relay_server: crate::relay::server(me, router),
+        relay_client,
+        dcutr: dcutr::Behaviour::new(me),
     };
     let swarm = swarm::Config::with_tokio_executor()
         .with_idle_connection_timeout(IDLE_TIMEOUT)
-        .with_max_negotiating_inbound_streams(MAX_NEGOTIATING)
-        .with_dial_concurrency_factor(NonZeroU8::new(DIAL_ADDRS).unwrap_or(NonZeroU8::MIN));
-    Ok(Swarm::new(
-        upgrade::transport(key, &config.secret)?,
-        behaviour,
-        me,
-        swarm,
-    ))
+        .with_max_negotiating_inbound_streams(MAX_NEGOTIATING);
+    let transport = upgrade::transport(key, &config.secret, circuits)?;
+    let mut swarm = Swarm::new(transport, behaviour, me, swarm);
+    // Clients reject a reservation from a relay that has no external address.
+    swarm.add_external_address(crate::relay::placeholder());
+    Ok(swarm)
 }

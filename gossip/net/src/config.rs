@@ -1,5 +1,7 @@
 //! The configuration and the events of the network.
 
+use std::time::Duration;
+
 use starling_types::NodeId;
 
 use crate::ClusterSecret;
@@ -76,6 +78,32 @@ pub enum NetEvent {
         /// The address.
         addr: String,
     },
+}
+
+/// How a link reaches its peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Route {
+    /// One node dialed an address of the other.
+    Direct,
+    /// A direct connection through NAT or a firewall, made by hole punching.
+    Punched,
+    /// Through this member.
+    Relayed(NodeId),
+}
+
+/// The state of the link to a peer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PeerStatus {
+    /// The node at the other end.
+    pub peer: NodeId,
+    /// The route of the link, or `None` if no link is up.
+    pub route: Option<Route>,
+    /// The latest round-trip time of the link.
+    pub rtt: Option<Duration>,
+    /// The error at each address, if a dial has failed since the last link.
+    pub error: Option<String>,
 }
 
 /// Maximum number of `Refused` events per second, so that a port scanner cannot crowd out other events.

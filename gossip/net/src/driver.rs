@@ -2,28 +2,31 @@
 //! application are queued, and the swarm is not polled while that queue is long. Per-peer logic is in `peer.rs`.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
+use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use libp2p::core::transport::ListenerId;
 use libp2p::swarm::{ConnectionId, Swarm, SwarmEvent};
-use libp2p::{Multiaddr, mdns, ping};
+use libp2p::{Multiaddr, mdns, ping, relay};
 use starling_types::NodeId;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::addr::{Interfaces, Published};
 use crate::behaviour::{Behaviour, BehaviourEvent};
 use crate::call::IncomingCall;
 use crate::config::REFUSALS_PER_SECOND;
 use crate::link::Report;
 use crate::peer::Peer;
+use crate::relay::Reservation;
 use crate::router::Router;
 use crate::stats::Counters;
 use crate::streams::Opened;
-use crate::{NetEvent, addr, refusal};
+use crate::{NetEvent, PeerStatus, addr, refusal};
 
 /// Capacity of the link report channel. A link blocks while it is full.
 const REPORT_CAPACITY: usize = 256;
@@ -45,7 +48,20 @@ pub(crate) enum Command {
     /// Frames are waiting for a peer that has no link.
     DialOnDemand(NodeId),
     Call(NodeId, Opened),
+    Status(oneshot::Sender<Vec<PeerStatus>>),
     Shutdown(oneshot::Sender<()>),
+}
+
+/// An expired timer or a finished lookup.
+pub(crate) enum Wake {
+    /// The next attempt of the peer's dial may be due.
+    Dial(NodeId),
+    /// The result of resolving a peer's address.
+    Resolved(NodeId, Multiaddr, Result<Vec<Multiaddr>, String>),
+    /// A lost reservation is to be replaced.
+    Reserve,
+    /// A relayed connection is to be checked.
+    Circuit(ConnectionId),
 }
 
 /// An item in the ordered queue to the application.
@@ -66,7 +82,7 @@ pub(crate) struct Setup {
     pub(crate) calls: mpsc::Sender<IncomingCall>,
     pub(crate) router: Arc<Router>,
     pub(crate) stats: Arc<Counters>,
-    pub(crate) listening: Arc<RwLock<Vec<String>>>,
+    pub(crate) published: Arc<Published>,
     pub(crate) listeners: HashSet<ListenerId>,
     pub(crate) ready: oneshot::Sender<()>,
 }
@@ -82,9 +98,15 @@ pub(crate) struct Driver {
     pub(crate) calls: mpsc::Sender<IncomingCall>,
     pub(crate) router: Arc<Router>,
     pub(crate) stats: Arc<Counters>,
-    listening: Arc<RwLock<Vec<String>>>,
-    /// All addresses that we listen on.
-    listen_addrs: Vec<Multiaddr>,
+    pub(crate) published: Arc<Published>,
+    /// All addresses that we listen on, except those at relays.
+    pub(crate) listen_addrs: Vec<Multiaddr>,
+    /// The interfaces at the last change of `listen_addrs`.
+    pub(crate) interfaces: Interfaces,
+    pub(crate) reservations: Vec<Reservation>,
+    /// The peers whose direct link was lost recently, with the time.
+    pub(crate) lost_direct: HashMap<NodeId, Instant>,
+    pub(crate) wakes: FuturesUnordered<BoxFuture<'static, Wake>>,
     /// Listeners that have not reported an address yet. `ready` fires when none are left.
     silent: HashSet<ListenerId>,
     ready: Option<oneshot::Sender<()>>,
@@ -116,8 +138,12 @@ impl Driver {
             calls: setup.calls,
             router: setup.router,
             stats: setup.stats,
-            listening: setup.listening,
+            published: setup.published,
             listen_addrs: Vec::new(),
+            interfaces: Interfaces::default(),
+            reservations: Vec::new(),
+            lost_direct: HashMap::new(),
+            wakes: FuturesUnordered::new(),
             silent: setup.listeners,
             ready: Some(setup.ready),
             reports,
@@ -158,6 +184,7 @@ impl Driver {
                 }
                 // The driver holds a sender, so this never ends.
                 Some((id, report)) = self.reports.recv() => self.on_report(id, report),
+                Some(wake) = self.wakes.next() => self.on_wake(wake),
                 command = self.commands.recv() => match command {
                     Some(command) => self.on_command(command),
                     None => break,
@@ -183,6 +210,19 @@ impl Driver {
     /// Queues an event that must not be lost.
     pub(crate) fn emit(&mut self, event: NetEvent) {
         self.outgoing.push_back(Outgoing::Event(event));
+    }
+
+    pub(crate) fn wake_after(&self, delay: Duration, wake: Wake) {
+        self.wakes.push(sleep(delay).map(|()| wake).boxed());
+    }
+
+    fn on_wake(&mut self, wake: Wake) {
+        match wake {
+            Wake::Dial(node) => self.continue_dial(node),
+            Wake::Resolved(node, name, result) => self.on_resolved(node, &name, result),
+            Wake::Reserve => self.reserve(),
+            Wake::Circuit(connection) => self.check_circuit(connection),
+        }
     }
 
     /// Counts a rejected peer and reports it, subject to a rate limit.
@@ -219,6 +259,7 @@ impl Driver {
     fn on_command(&mut self, command: Command) {
         match command {
             Command::Shutdown(done) => self.shut_down(Some(done)),
+            Command::Status(reply) => drop(reply.send(self.statuses())),
             Command::Call(_, opened) if self.closing.is_some() => {
                 let _ = opened.send(Err("the network is shutting down".into()));
             }
@@ -288,6 +329,17 @@ impl Driver {
                     tracing::debug!(addr = %send_back_addr, %error, "incoming connection failed")
                 }
             },
+            SwarmEvent::NewListenAddr { address, .. }
+            | SwarmEvent::ExpiredListenAddr { address, .. }
+                if addr::socket(&address).is_none() || addr::is_link_local(&address) => {}
+            SwarmEvent::ListenerClosed {
+                listener_id,
+                reason,
+                ..
+            } if self.is_reservation(listener_id) => {
+                tracing::debug!(?reason, "reservation at a relay ended");
+                self.on_reservation_lost(listener_id);
+            }
             SwarmEvent::NewListenAddr {
                 listener_id,
                 address,
@@ -329,13 +381,27 @@ impl Driver {
                 // A connection that cannot carry a ping is unusable.
                 error => self.on_dead(connection, &error.to_string()),
             },
+            BehaviourEvent::Ping(ping::Event {
+                connection,
+                result: Ok(rtt),
+                ..
+            }) => self.on_rtt(connection, rtt),
+            BehaviourEvent::RelayClient(relay::client::Event::ReservationReqAccepted {
+                relay_peer_id,
+                ..
+            }) => {
+                if let Some(relay) = addr::node_of(&relay_peer_id) {
+                    self.on_reserved(relay);
+                }
+            }
+            BehaviourEvent::Dcutr(event) => tracing::debug!(?event, "hole punching ended"),
             BehaviourEvent::Mdns(mdns::Event::Discovered(found)) => {
                 // An address on a local bridge can at most reach a container or VM on this machine.
-                let bridges = addr::bridge_addrs();
+                let interfaces = Interfaces::read();
                 for (peer, addr) in found {
                     let addr = addr::split_peer(addr).0;
                     let usable = addr::check_addr(&addr.to_string()).is_ok()
-                        && (self.advertise_all || addr::reachable(&addr, &bridges));
+                        && (self.advertise_all || interfaces.is_reachable(&addr));
                     if let Some(peer) =
                         addr::node_of(&peer).filter(|&peer| peer != self.me && usable)
                     {
@@ -352,15 +418,19 @@ impl Driver {
     /// out, and prevent working connections from being made.
     fn drop_stranded(&mut self, lost: &Multiaddr) {
         let lost = lost.to_string();
-        let listening = self.listening.read();
-        let listening = listening.unwrap_or_else(PoisonError::into_inner);
         // Ignore container bridges, which come and go.
-        if !listening.contains(&lost) {
+        if !self.published.lock().interfaces.contains(&lost) {
             return;
         }
-        drop(listening);
-        // Outgoing connections do not report their local address, so close all connections.
-        let connections: Vec<ConnectionId> = self.connections.keys().copied().collect();
+        // Outgoing connections do not report their local address, so close all that could have used it. Temporary IPv6
+        // addresses expire daily, which must not close the links over IPv4.
+        let is_ipv6 = |addr: &str| addr.starts_with("/ip6/");
+        let may_use = |(id, node): &(&ConnectionId, &NodeId)| {
+            let link = self.peers.get(node).and_then(|peer| peer.links.get(id));
+            !is_ipv6(&lost) || link.is_some_and(|link| is_ipv6(&link.addr))
+        };
+        let stranded = self.connections.iter().filter(may_use);
+        let connections: Vec<ConnectionId> = stranded.map(|(id, _)| *id).collect();
         for connection in connections {
             self.on_dead(connection, "a local address was removed");
         }
@@ -383,19 +453,13 @@ impl Driver {
         }
     }
 
-    fn list_addrs(&self) {
-        let bridges = addr::bridge_addrs();
+    fn list_addrs(&mut self) {
+        self.interfaces = Interfaces::read();
+        self.listen_addrs
+            .sort_by_key(|addr| addr::socket(addr).map(|socket| socket.is_ipv6()));
         let is_advertised =
-            |addr: &&Multiaddr| self.advertise_all || addr::reachable(addr, &bridges);
-        let addrs = self
-            .listen_addrs
-            .iter()
-            .filter(is_advertised)
-            .map(ToString::to_string)
-            .collect();
-        *self
-            .listening
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = addrs;
+            |addr: &&Multiaddr| self.advertise_all || self.interfaces.is_reachable(addr);
+        let addrs = self.listen_addrs.iter().filter(is_advertised);
+        self.published.lock().interfaces = addrs.map(ToString::to_string).collect();
     }
 }

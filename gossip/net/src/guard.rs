@@ -21,6 +21,11 @@ impl Default for ConnectionGuard {
 }
 
 impl ConnectionGuard {
+    /// Whether any attached stream still exists.
+    pub(crate) fn is_used(&self) -> bool {
+        self.0.receiver_count() > 0
+    }
+
     /// Ties a stream to this connection.
     pub(crate) fn attach(&self, inner: libp2p::Stream) -> Stream {
         let mut guard = self.0.subscribe();

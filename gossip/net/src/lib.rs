@@ -1,6 +1,7 @@
 //! The network of a Starling node, and the only crate that depends on libp2p. It provides:
 //!
-//! - *links*: one admitted, encrypted connection per peer, with `Up` and `Down` events;
+//! - *links*: one admitted, encrypted connection per peer, direct or through another member, with `Up` and
+//!   `Down` events;
 //! - *frames*: small messages over a link, bounded and dropped under pressure;
 //! - *calls*: a request and a streamed response, for bulk data.
 //!
@@ -39,6 +40,7 @@ mod driver;
 mod error;
 mod frames;
 mod guard;
+mod host;
 mod link;
 mod linking;
 mod net;
@@ -46,6 +48,7 @@ mod outbox;
 mod peer;
 mod proof;
 mod refusal;
+mod relay;
 mod router;
 mod secret;
 mod stats;
@@ -53,10 +56,11 @@ mod streams;
 mod table;
 mod upgrade;
 
-pub use addr::check_addr;
+pub use addr::{check_addr, is_relay_addr};
 pub use call::{CallBytes, CallReply, CallStream, IncomingCall, MAX_CHUNK, MAX_REQUEST};
-pub use config::{NetConfig, NetEvent};
+pub use config::{NetConfig, NetEvent, PeerStatus, Route};
 pub use error::NetError;
+pub use host::{HostPort, HostPortError};
 pub use link::MAX_FRAME;
 pub use net::{Net, start};
 pub use outbox::OUTBOX_CAP;

@@ -23,8 +23,8 @@ use crate::stats::Counters;
 /// Maximum size of a frame, in bytes.
 pub const MAX_FRAME: usize = 64 * 1024;
 
-/// Maximum time for a connection to complete the link proof.
-pub(crate) const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for a connection to complete the link proof, which takes three round trips.
+pub(crate) const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum time for the transport to accept a batch before the link is closed.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,13 +1,17 @@
 //! The driver's handling of connections, link reports and inbound streams. `table.rs` decides which link is active, and
 //! this module carries out its decisions.
 
+use std::time::Duration;
+
 use libp2p::PeerId;
 use libp2p::core::ConnectedPoint;
 use libp2p::swarm::ConnectionId;
 use starling_types::NodeId;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-use crate::driver::{Driver, Outgoing};
+use crate::dialing::RECENT_LOSS;
+use crate::driver::{Driver, Outgoing, Wake};
 use crate::guard::Stream;
 use crate::link::{End, Link, Report, WRITE_TIMEOUT};
 use crate::outbox::{Outbox, Stop};
@@ -16,7 +20,7 @@ use crate::proof::Ends;
 use crate::refusal::Failure;
 use crate::streams::{Inbound, Kind};
 use crate::table::Act;
-use crate::{NetEvent, addr, call};
+use crate::{NetEvent, Route, addr, call, relay};
 
 /// Maximum number of calls from one peer that are queued while its proof is being processed.
 const EARLY_CALLS: usize = 16;
@@ -28,7 +32,8 @@ impl Driver {
         connection: ConnectionId,
         endpoint: &ConnectedPoint,
     ) {
-        let ours = endpoint.is_dialer();
+        // Both ends dial a punched connection, and one of them takes the listener's role.
+        let ours = matches!(endpoint, ConnectedPoint::Dialer { role_override, .. } if role_override.is_dialer());
         let addr = addr::split_peer(endpoint.get_remote_address().clone())
             .0
             .to_string();
@@ -44,6 +49,11 @@ impl Driver {
             return self.refuse(addr, reason);
         };
         self.connections.insert(connection, node);
+        let route = self.route_of(node, endpoint);
+        let candidate = self.candidate_at(endpoint.get_remote_address());
+        if endpoint.is_relayed() {
+            self.wake_after(relay::CHECK_INTERVAL, Wake::Circuit(connection));
+        }
         let (opened, stream) = oneshot::channel();
         let (start, started) = oneshot::channel();
         let Some(peer) = self.peers.get_mut(&node) else {
@@ -52,13 +62,18 @@ impl Driver {
         let mut handle = Handle {
             ours,
             addr,
+            route,
+            rtt: None,
             outbox: Outbox::new(self.stats.clone()),
             start: Some(start),
             stream: None,
             early: Vec::new(),
         };
         if ours {
-            peer.dial.take_if(|dial| dial.id == connection);
+            peer.dial.take_if(|dial| dial.owns(connection));
+            if route == Route::Direct && candidate.is_some() {
+                peer.candidate = candidate;
+            }
             self.swarm
                 .behaviour_mut()
                 .streams
@@ -89,7 +104,7 @@ impl Driver {
             stats: self.stats.clone(),
         };
         link.spawn(stream, started);
-        peer.table.add(connection, ours);
+        peer.table.add(connection, ours, endpoint.is_relayed());
         peer.links.insert(connection, handle);
         self.settle(node);
     }
@@ -102,6 +117,14 @@ impl Driver {
         let peer = self.peers.get_mut(&node);
         if let Some(link) = peer.and_then(|peer| peer.links.get_mut(&connection)) {
             link.stream = None;
+        }
+    }
+
+    pub(crate) fn on_rtt(&mut self, connection: ConnectionId, rtt: Duration) {
+        let node = self.connections.get(&connection);
+        let peer = node.and_then(|node| self.peers.get_mut(node));
+        if let Some(link) = peer.and_then(|peer| peer.links.get_mut(&connection)) {
+            link.rtt = Some(rtt);
         }
     }
 
@@ -175,6 +198,7 @@ impl Driver {
                 .map(|(&node, peer)| (node, peer)),
         };
         let Some((node, peer)) = owner else { return };
+        let is_candidate = peer.candidate.is_some();
         match report {
             Report::Proven { at, supersedes } => {
                 let acts = peer.table.proven(id, at, supersedes);
@@ -194,6 +218,9 @@ impl Driver {
             Report::Ended(end) => self.on_ended(node, id, end),
         }
         self.settle(node);
+        if is_candidate {
+            self.reserve();
+        }
     }
 
     fn on_ended(&mut self, node: NodeId, id: ConnectionId, end: End) {
@@ -206,6 +233,10 @@ impl Driver {
         let retired = peer.table.is_retired(id);
         let acts = peer.table.ended(id);
         tracing::debug!(peer = %node.short(), %id, addr = %link.addr, ?end, "link ended");
+        if link.route == Route::Direct && acts.contains(&Act::Down) {
+            self.lost_direct.retain(|_, at| at.elapsed() < RECENT_LOSS);
+            self.lost_direct.insert(node, Instant::now());
+        }
         if let End::Unproven(why) | End::Misbehaved(why) = &end {
             let reason = format!("node {} at {} was refused: {why}", node.short(), link.addr);
             peer.failure = Some(Failure::because(reason.clone()));
@@ -233,6 +264,7 @@ impl Driver {
                     tracing::debug!(peer = %node.short(), "link down");
                     self.emit(NetEvent::Down { peer: node });
                     self.close_leftovers(node);
+                    self.close_circuits(node);
                 }
                 Act::Park => self.router.wait(node),
                 Act::Open(id) => {

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::io;
 use std::net::TcpListener;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use libp2p::Multiaddr;
@@ -14,11 +14,12 @@ use starling_types::NodeId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use crate::addr::Published;
 use crate::call::{CALL_TIMEOUT, CallStream, IncomingCall, MAX_REQUEST};
 use crate::driver::{Command, Driver, Setup};
 use crate::router::Router;
 use crate::stats::Counters;
-use crate::{NetConfig, NetError, NetEvent, NetStats, addr, behaviour};
+use crate::{HostPort, NetConfig, NetError, NetEvent, NetStats, PeerStatus, addr, behaviour};
 
 /// Capacity of the command channel.
 const COMMAND_CAPACITY: usize = 4096;
@@ -39,7 +40,7 @@ pub struct Net {
     commands: mpsc::Sender<Command>,
     router: Arc<Router>,
     stats: Arc<Counters>,
-    listening: Arc<RwLock<Vec<String>>>,
+    published: Arc<Published>,
 }
 
 /// Starts the network of a node on the current tokio runtime. The caller must read events and calls, or links stop
@@ -51,7 +52,9 @@ pub async fn start(
         .map_err(|error| NetError::Key(error.to_string()))?;
     let me = addr::node_of(&key.public().to_peer_id())
         .ok_or_else(|| NetError::Key("the key is not an Ed25519 key".into()))?;
-    let mut swarm = behaviour::swarm(&key, &config)?;
+    let stats = Arc::new(Counters::default());
+    let router = Router::new(stats.clone());
+    let mut swarm = behaviour::swarm(&key, &config, &router)?;
     let mut listeners = HashSet::new();
     for text in &config.listen {
         let addr = addr::parse(text)?;
@@ -76,14 +79,12 @@ pub async fn start(
     let (events, event_rx) = mpsc::channel(EVENT_CAPACITY);
     let (calls, call_rx) = mpsc::channel(CALL_CAPACITY);
     let (ready, listening) = oneshot::channel();
-    let stats = Arc::new(Counters::default());
-    let router = Router::new(stats.clone());
     let net = Net {
         me,
         commands,
         router,
         stats,
-        listening: Arc::default(),
+        published: Arc::default(),
     };
     let driver = Driver::new(Setup {
         me,
@@ -95,7 +96,7 @@ pub async fn start(
         calls,
         router: net.router.clone(),
         stats: net.stats.clone(),
-        listening: net.listening.clone(),
+        published: net.published.clone(),
         listeners,
         ready,
     });
@@ -121,9 +122,9 @@ impl Net {
         }
     }
 
-    /// Stores the addresses of a peer and dials it. An empty list uses the stored addresses. The result is `Up` or
-    /// `DialFailed`. If the link is already up, only the addresses are stored; if a dial is in progress, its result is
-    /// shared.
+    /// Stores the addresses of a peer and dials it. An empty list uses the stored addresses. Host names are resolved on
+    /// every dial. The result is `Up` or `DialFailed`. If the link is already up, only the addresses are stored; if a
+    /// dial is in progress, its result is shared.
     pub fn dial(&self, peer: NodeId, addrs: Vec<String>) {
         self.command(Command::Dial(peer, addrs));
     }
@@ -173,13 +174,24 @@ impl Net {
         self.stats.snapshot()
     }
 
-    /// The current listen addresses. Those that other machines cannot reach are omitted, unless
-    /// [`NetConfig::advertise_loopback`] is set.
+    /// The addresses at which peers can dial this node: those that it listens on, advertises or has reserved at relays.
+    /// Listen addresses that other machines cannot reach are omitted, unless [`NetConfig::advertise_loopback`] is set.
     pub fn listen_addrs(&self) -> Vec<String> {
-        self.listening
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.published.list()
+    }
+
+    /// Sets the further hosts at which peers can dial this node, such as a router that forwards a port to it.
+    pub fn advertise(&self, hosts: &[HostPort], default_port: u16) {
+        let addrs = hosts.iter().map(|host| host.multiaddr(default_port));
+        self.published.lock().advertised = addrs.collect();
+    }
+
+    /// The state of every peer that is linked or has been dialed, in no particular order.
+    pub async fn peers(&self) -> Result<Vec<PeerStatus>, NetError> {
+        let (reply, peers) = oneshot::channel();
+        let sent = self.commands.send(Command::Status(reply)).await;
+        sent.map_err(|_| NetError::Closed)?;
+        peers.await.map_err(|_| NetError::Closed)
     }
 
     /// Shuts the network down for all handles. Flushes queued frames for up to half a second, and closes all

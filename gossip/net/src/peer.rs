@@ -4,19 +4,22 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
 
 use libp2p::swarm::ConnectionId;
 use libp2p::{Multiaddr, PeerId};
 use starling_types::NodeId;
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::NetEvent;
+use crate::dialing::Dial;
 use crate::driver::Driver;
 use crate::guard::Stream;
 use crate::outbox::Outbox;
 use crate::refusal::Failure;
+use crate::relay::Candidate;
 use crate::streams::{Kind, Opened};
 use crate::table::Table;
+use crate::{NetEvent, PeerStatus, Route};
 
 /// Maximum number of remembered peers. The least recently used peer without a link or a dial is evicted first.
 const MAX_PEERS: usize = 4096;
@@ -31,6 +34,9 @@ const INCOMING_CALLS: usize = 64;
 pub(crate) struct Peer {
     pub(crate) id: PeerId,
     pub(crate) addrs: Vec<Multiaddr>,
+    /// The last good IP addresses of the entries of `addrs` that have a host name.
+    pub(crate) resolved: HashMap<Multiaddr, Vec<Multiaddr>>,
+    pub(crate) candidate: Option<Candidate>,
     pub(crate) table: Table,
     pub(crate) links: HashMap<ConnectionId, Handle>,
     pub(crate) dial: Option<Dial>,
@@ -39,24 +45,28 @@ pub(crate) struct Peer {
     /// The application is waiting for `Up` or `DialFailed`.
     pub(crate) awaits_result: bool,
     pub(crate) failure: Option<Failure>,
+    /// The reason of the last `DialFailed` since a link was up.
+    error: Option<String>,
     pub(crate) calls: Vec<Opened>,
     pub(crate) incoming: Arc<Semaphore>,
     pub(crate) live: Arc<AtomicUsize>,
     used: u64,
 }
 
-/// A dial in progress.
-pub(crate) struct Dial {
-    pub(crate) id: ConnectionId,
-    pub(crate) addrs: Vec<Multiaddr>,
-    /// The errors from addresses that belonged to other nodes.
-    pub(crate) wrong: Vec<String>,
+impl Peer {
+    /// The link that frames and calls use.
+    pub(crate) fn active(&self) -> Option<&Handle> {
+        self.links.get(&self.table.active()?)
+    }
 }
 
 /// The driver's end of a link.
 pub(crate) struct Handle {
     pub(crate) ours: bool,
     pub(crate) addr: String,
+    pub(crate) route: Route,
+    /// The latest round-trip time.
+    pub(crate) rtt: Option<Duration>,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) start: Option<oneshot::Sender<()>>,
     /// Receives the link stream, while the peer has yet to open it.
@@ -92,7 +102,7 @@ impl Driver {
         peer.dial_due = false;
         peer.failure = Some(Failure::because("the link was closed by this node"));
         let acts = peer.table.hang_up();
-        if peer.dial.is_some() {
+        if peer.dial.take().is_some() {
             // This also closes established connections immediately, but it is the only way to cancel a dial.
             let _ = self.swarm.disconnect_peer_id(peer.id);
         }
@@ -108,14 +118,14 @@ impl Driver {
         };
         if peer.dial_due && peer.dial.is_none() && peer.table.is_empty() && !closing {
             peer.dial_due = false;
-            let addrs = peer.addrs.clone();
-            self.begin_dial(node, addrs, Vec::new());
+            self.begin_dial(node);
         }
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
         };
         if let Some(active) = peer.table.active() {
             (peer.awaits_result, peer.dial_due, peer.failure) = (false, false, None);
+            peer.error = None;
             for opened in std::mem::take(&mut peer.calls) {
                 self.swarm
                     .behaviour_mut()
@@ -142,6 +152,9 @@ impl Driver {
         for opened in std::mem::take(&mut peer.calls) {
             let _ = opened.send(Err(failure.reason.clone()));
         }
+        if awaits_result {
+            peer.error = Some(failure.reason.clone());
+        }
         if peer.addrs.is_empty() {
             self.peers.remove(&node);
             self.router.forget(node);
@@ -161,6 +174,16 @@ impl Driver {
         }
     }
 
+    pub(crate) fn statuses(&self) -> Vec<PeerStatus> {
+        let status = |(&node, peer): (&NodeId, &Peer)| PeerStatus {
+            peer: node,
+            route: peer.active().map(|link| link.route),
+            rtt: peer.active().and_then(|link| link.rtt),
+            error: peer.error.clone(),
+        };
+        self.peers.iter().map(status).collect()
+    }
+
     /// Returns the peer's entry, creating it if necessary. Returns `None` if the table is full.
     pub(crate) fn peer(&mut self, node: NodeId, id: PeerId) -> Option<&mut Peer> {
         if !self.peers.contains_key(&node) && self.peers.len() >= MAX_PEERS {
@@ -175,12 +198,15 @@ impl Driver {
         let peer = self.peers.entry(node).or_insert_with(|| Peer {
             id,
             addrs: Vec::new(),
+            resolved: HashMap::new(),
+            candidate: None,
             table: Table::new(lower),
             links: HashMap::new(),
             dial: None,
             dial_due: false,
             awaits_result: false,
             failure: None,
+            error: None,
             calls: Vec::new(),
             incoming: Arc::new(Semaphore::new(INCOMING_CALLS)),
             live: Arc::default(),

@@ -9,20 +9,24 @@ use libp2p::core::upgrade::NegotiationError;
 use libp2p::swarm::{DialError, ListenError};
 use libp2p::{Multiaddr, connection_limits};
 
-use crate::addr::{node_of, split_peer};
-use crate::upgrade::{AdmissionError, CONNECT_TIMEOUT};
+use crate::addr::node_of;
+use crate::relay::relay_of;
+use crate::upgrade::{AdmissionError, CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT};
 
-/// The result of a failed dial.
+/// Linux's error for an IPv6 socket on a kernel without IPv6. It has no `io::ErrorKind`.
+const EAFNOSUPPORT: i32 = 97;
+
+/// The result of a failed dial, or of one of its attempts.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// Every address answered "connection refused".
+    /// Every address that could be tried answered "connection refused".
     pub(crate) refused: bool,
+    /// The address could not be tried, for example because this machine has no IPv6.
+    untried: bool,
     /// A human-readable reason.
     pub(crate) reason: String,
-    /// The addresses at which admission failed, each with the reason.
-    pub(crate) rejections: Vec<(String, String)>,
-    /// An address that belongs to another node. The dials to the other addresses were not completed.
-    pub(crate) wrong: Option<Multiaddr>,
+    /// The address, if admission failed there.
+    pub(crate) rejected_at: Option<String>,
 }
 
 impl Failure {
@@ -30,18 +34,42 @@ impl Failure {
     pub(crate) fn because(reason: impl Into<String>) -> Self {
         Self {
             refused: false,
+            untried: false,
             reason: reason.into(),
-            rejections: Vec::new(),
-            wrong: None,
+            rejected_at: None,
         }
     }
+
+    /// A failure that is no evidence about the peer.
+    pub(crate) fn untried(reason: String) -> Self {
+        Self {
+            untried: true,
+            ..Self::because(reason)
+        }
+    }
+
+    /// The result of a dial whose attempts have all failed.
+    pub(crate) fn of_attempts(attempts: &[Self]) -> Self {
+        let reasons: Vec<&str> = attempts.iter().map(|it| it.reason.as_str()).collect();
+        Self {
+            refused: is_refused(attempts),
+            ..Self::because(reasons.join("; "))
+        }
+    }
+}
+
+/// Whether the attempts show that the peer's machine is up but its daemon is not.
+pub(crate) fn is_refused(attempts: &[Failure]) -> bool {
+    attempts.iter().any(|it| it.refused) && attempts.iter().all(|it| it.refused || it.untried)
 }
 
 /// Why one connection attempt failed.
 #[derive(Debug, PartialEq, Eq)]
 enum Cause {
     Refused,
+    NoRoute,
     TimedOut,
+    Stalled,
     OtherCluster,
     NoSecret,
     Interrupted,
@@ -49,30 +77,22 @@ enum Cause {
     Other(String),
 }
 
-/// Describes a failed dial.
-pub(crate) fn of_dial(error: &DialError) -> Failure {
+/// Describes a failed attempt to connect to `addr`.
+pub(crate) fn of_dial(addr: &Multiaddr, error: &DialError) -> Failure {
     match error {
-        DialError::Transport(errors) => of_addresses(errors),
-        DialError::WrongPeerId { obtained, address } => {
+        DialError::Transport(errors) => match errors.first() {
+            Some((_, TransportError::Other(error))) => of_cause(addr, cause_of(error)),
+            _ => Failure::untried(format!(
+                "{addr}: this build cannot dial this type of address"
+            )),
+        },
+        DialError::WrongPeerId { obtained, .. } => {
             let other = node_of(obtained).map_or_else(|| obtained.to_string(), |node| node.short());
-            let address = split_peer(address.clone()).0;
-            let reason = format!("{address} belongs to another node, {other}");
-            Failure {
-                wrong: Some(address),
-                ..Failure::because(reason)
-            }
+            Failure::because(format!("{addr} belongs to another node, {other}"))
         }
-        DialError::LocalPeerId { address } => {
-            let address = split_peer(address.clone()).0;
-            let reason = format!("{address} is this node's own address");
-            Failure {
-                wrong: Some(address),
-                ..Failure::because(reason)
-            }
-        }
-        // The list was not empty, but libp2p skips this node's own listen addresses.
-        DialError::NoAddresses => {
-            Failure::because("all its addresses are this node's own addresses")
+        // libp2p skips this node's listen addresses, which leaves none.
+        DialError::LocalPeerId { .. } | DialError::NoAddresses => {
+            Failure::untried(format!("{addr} is one of this node's own addresses"))
         }
         DialError::Aborted => Failure::because("the dial was cancelled"),
         DialError::Denied { cause } => match cause.downcast_ref::<connection_limits::Exceeded>() {
@@ -83,48 +103,46 @@ pub(crate) fn of_dial(error: &DialError) -> Failure {
     }
 }
 
-fn of_addresses(errors: &[(Multiaddr, TransportError<io::Error>)]) -> Failure {
-    let mut failure = Failure::because("");
-    let mut all_refused = !errors.is_empty();
-    for (addr, error) in errors {
-        let addr = split_peer(addr.clone()).0;
-        let cause = match error {
-            TransportError::MultiaddrNotSupported(_) => {
-                Cause::Other("this build cannot dial this type of address".into())
-            }
-            TransportError::Other(error) => cause_of(error),
+fn of_cause(addr: &Multiaddr, cause: Cause) -> Failure {
+    // An error on a circuit may come from the relay, so it is neither a refusal nor a rejection by the peer.
+    if let Some(relay) = relay_of(addr) {
+        let detail = match &cause {
+            Cause::Other(message) => message.trim_end_matches('.'),
+            _ => "the handshake failed",
         };
-        all_refused &= cause == Cause::Refused;
-        let message = match &cause {
-            Cause::Refused => format!("connection refused at {addr}"),
-            Cause::TimedOut => {
-                format!(
-                    "{addr} did not answer within {}s",
-                    CONNECT_TIMEOUT.as_secs()
-                )
-            }
-            Cause::OtherCluster => other_cluster(&addr),
-            Cause::NoSecret => {
-                format!("the node at {addr} does not share this cluster's secret")
-            }
-            // The listener proves itself first, so the secret is not the cause.
-            Cause::Interrupted => format!("{addr} closed the connection during the handshake"),
-            Cause::NotStarling => format!("the server at {addr} is not a Starling node"),
-            Cause::Other(message) => format!("{addr}: {message}"),
-        };
-        if matches!(
-            cause,
-            Cause::OtherCluster | Cause::NoSecret | Cause::NotStarling
-        ) {
-            failure.rejections.push((addr.to_string(), message.clone()));
-        }
-        if !failure.reason.is_empty() {
-            failure.reason.push_str("; ");
-        }
-        failure.reason.push_str(&message);
+        return Failure::because(format!(
+            "its relay {} did not reach it ({detail})",
+            relay.short()
+        ));
     }
-    failure.refused = all_refused;
-    failure
+    let reason = match &cause {
+        Cause::Refused => format!("connection refused at {addr}"),
+        Cause::NoRoute => format!("this machine has no route to {addr}"),
+        Cause::TimedOut => format!(
+            "{addr} did not answer within {}s",
+            CONNECT_TIMEOUT.as_secs()
+        ),
+        Cause::Stalled => format!(
+            "{addr} did not complete the handshake within {}s",
+            HANDSHAKE_TIMEOUT.as_secs()
+        ),
+        Cause::OtherCluster => other_cluster(addr),
+        Cause::NoSecret => format!("the node at {addr} does not share this cluster's secret"),
+        // The listener proves itself first, so the secret is not the cause.
+        Cause::Interrupted => format!("{addr} closed the connection during the handshake"),
+        Cause::NotStarling => format!("the server at {addr} is not a Starling node"),
+        Cause::Other(message) => format!("{addr}: {message}"),
+    };
+    let is_rejected = matches!(
+        cause,
+        Cause::OtherCluster | Cause::NoSecret | Cause::NotStarling
+    );
+    Failure {
+        refused: cause == Cause::Refused,
+        untried: cause == Cause::NoRoute,
+        reason,
+        rejected_at: is_rejected.then(|| addr.to_string()),
+    }
 }
 
 /// Describes why an incoming connection was rejected. Returns `None` if the peer just disconnected.
@@ -150,11 +168,11 @@ pub(crate) fn of_listen(error: &ListenError, from: &Multiaddr) -> Option<String>
             "the node at {from} knows this cluster's id but did not prove that it knows its secret"
         )),
         Cause::NotStarling => Some(format!("the client at {from} is not a Starling node")),
-        Cause::TimedOut => Some(format!(
+        Cause::Stalled => Some(format!(
             "the client at {from} did not complete the handshake within {}s",
-            CONNECT_TIMEOUT.as_secs()
+            HANDSHAKE_TIMEOUT.as_secs()
         )),
-        Cause::Refused | Cause::Other(_) => None,
+        Cause::Refused | Cause::NoRoute | Cause::TimedOut | Cause::Other(_) => None,
     }
 }
 
@@ -171,6 +189,7 @@ fn cause_of(error: &io::Error) -> Cause {
             return match error {
                 AdmissionError::WrongSecret(_) => Cause::NoSecret,
                 AdmissionError::Interrupted(_) => Cause::Interrupted,
+                AdmissionError::TimedOut => Cause::Stalled,
             };
         }
         if let Some(error) = error.downcast_ref::<NegotiationError>() {
@@ -190,6 +209,12 @@ fn cause_of(error: &io::Error) -> Cause {
         }
         if is_kind(error, io::ErrorKind::TimedOut) {
             return Cause::TimedOut;
+        }
+        if is_kind(error, io::ErrorKind::NetworkUnreachable)
+            || is_kind(error, io::ErrorKind::AddrNotAvailable)
+            || error.downcast_ref().and_then(io::Error::raw_os_error) == Some(EAFNOSUPPORT)
+        {
+            return Cause::NoRoute;
         }
         next = match error
             .downcast_ref::<io::Error>()
@@ -215,21 +240,50 @@ mod tests {
     use super::*;
     use crate::upgrade::SocketError;
 
-    fn socket(kind: io::ErrorKind) -> TransportError<io::Error> {
-        TransportError::Other(io::Error::other(SocketError(kind.into())))
+    const DIRECT: &str = "/ip4/127.0.0.1/tcp/1";
+
+    fn attempt(addr: &str, error: impl Into<io::Error>) -> Failure {
+        let addr: Multiaddr = addr.parse().unwrap();
+        let error = TransportError::Other(io::Error::other(SocketError(error.into())));
+        of_dial(&addr, &DialError::Transport(vec![(addr.clone(), error)]))
+    }
+
+    fn refused() -> Failure {
+        attempt(DIRECT, io::ErrorKind::ConnectionRefused)
     }
 
     #[test]
     fn a_dial_counts_as_refused_only_if_every_address_refused() {
-        let addr: Multiaddr = "/ip4/127.0.0.1/tcp/1".parse().unwrap();
-        let refused = || (addr.clone(), socket(io::ErrorKind::ConnectionRefused));
-        let failure = of_dial(&DialError::Transport(vec![refused(), refused()]));
+        let failure = Failure::of_attempts(&[refused(), refused()]);
         assert!(
             failure.refused && failure.reason.contains("connection refused"),
             "{failure:?}"
         );
-        let unreachable = (addr.clone(), socket(io::ErrorKind::HostUnreachable));
-        assert!(!of_dial(&DialError::Transport(vec![refused(), unreachable])).refused);
-        assert!(!of_dial(&DialError::Transport(Vec::new())).refused);
+        assert!(!is_refused(&[
+            refused(),
+            attempt(DIRECT, io::ErrorKind::HostUnreachable)
+        ]));
+        assert!(!is_refused(&[]));
+    }
+
+    #[test]
+    fn an_ipv6_address_does_not_hide_a_refusal_from_a_machine_without_ipv6() {
+        for error in [
+            io::ErrorKind::NetworkUnreachable.into(),
+            io::Error::from_raw_os_error(EAFNOSUPPORT),
+        ] {
+            let attempts = [attempt("/ip6/2001:db8::1/tcp/1", error), refused()];
+            assert!(is_refused(&attempts) && !is_refused(&attempts[..1]));
+        }
+    }
+
+    #[test]
+    fn an_error_on_a_circuit_is_never_a_refusal() {
+        let relay = crate::addr::peer_of(&starling_types::NodeId([1; 32])).unwrap();
+        let circuit = format!("/p2p/{relay}/p2p-circuit");
+        assert!(!is_refused(&[attempt(
+            &circuit,
+            io::ErrorKind::ConnectionRefused
+        )]));
     }
 }

@@ -76,6 +76,14 @@ impl Router {
         }
     }
 
+    /// Whether an admitted link to the node is in use.
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+        let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+        routes
+            .get(&node)
+            .is_some_and(|route| matches!(route.mode, Mode::Linked))
+    }
+
     /// Routes frames to this link's queue, which takes over the waiting frames.
     pub(crate) fn link(&self, node: NodeId, outbox: &Arc<Outbox>) {
         let route = Route {

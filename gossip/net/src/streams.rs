@@ -4,9 +4,10 @@
 //! `libp2p-stream` is not used because links must know their connection. It also picks a connection at random, drops
 //! streams when its consumer is slow, dials by itself and retains a record of every past connection.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 use std::future::{Ready, ready};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -70,9 +71,24 @@ pub(crate) struct Inbound {
 pub(crate) struct Behaviour {
     queue: VecDeque<ToSwarm<Inbound, Open>>,
     waker: Option<Waker>,
+    guards: HashMap<ConnectionId, Weak<ConnectionGuard>>,
 }
 
 impl Behaviour {
+    /// Whether a link or a call has a stream on the connection.
+    pub(crate) fn is_used(&self, connection: ConnectionId) -> bool {
+        let guard = self.guards.get(&connection).and_then(Weak::upgrade);
+        guard.is_some_and(|guard| guard.is_used())
+    }
+
+    fn handler(&mut self, connection: ConnectionId) -> Handler {
+        let handler = Handler::default();
+        self.guards.retain(|_, guard| guard.strong_count() > 0);
+        self.guards
+            .insert(connection, Arc::downgrade(&handler.guard));
+        handler
+    }
+
     /// Opens a stream on the connection. If the connection ends first, `opened` is dropped.
     pub(crate) fn open(
         &mut self,
@@ -98,23 +114,23 @@ impl NetworkBehaviour for Behaviour {
 
     fn handle_established_inbound_connection(
         &mut self,
-        _: ConnectionId,
+        connection: ConnectionId,
         _: PeerId,
         _: &Multiaddr,
         _: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(Handler::default())
+        Ok(self.handler(connection))
     }
 
     fn handle_established_outbound_connection(
         &mut self,
-        _: ConnectionId,
+        connection: ConnectionId,
         _: PeerId,
         _: &Multiaddr,
         _: Endpoint,
         _: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(Handler::default())
+        Ok(self.handler(connection))
     }
 
     fn on_swarm_event(&mut self, _: FromSwarm<'_>) {}
@@ -148,7 +164,7 @@ type HandlerEvent = ConnectionHandlerEvent<Offer, Opened, (Kind, Stream)>;
 pub(crate) struct Handler {
     queue: VecDeque<HandlerEvent>,
     waker: Option<Waker>,
-    guard: ConnectionGuard,
+    guard: Arc<ConnectionGuard>,
 }
 
 impl Handler {

@@ -2,7 +2,7 @@
 //! connections. Both must settle on the same one without losing a frame or reporting more than one `Up`. This module only
 //! decides; the driver carries out the [`Act`]s.
 //!
-//! - The first proven link is used immediately. When a better one is proven (dialed by the lower ID, then the newer one),
+//! - The first proven link is used immediately. When a better one is proven (not relayed, dialed by the lower ID, newer),
 //!   the sender switches over and sends `MOVED` on the old link. Once both sides have sent it, the old link is *retired*:
 //!   the listener closes its half, and the dialer sees the end after the last frame. No frame in flight is lost.
 //! - That rule could prefer a link that died unnoticed (power failure, network change) to the peer's new one. The proof
@@ -50,6 +50,7 @@ struct Link {
     id: ConnectionId,
     /// Whether we dialed it.
     ours: bool,
+    relayed: bool,
     state: State,
     /// Whether it reads, so that frames may still come from it.
     opened: bool,
@@ -93,12 +94,13 @@ impl Table {
     }
 
     /// Adds an established connection whose proof is starting.
-    pub(crate) fn add(&mut self, id: ConnectionId, ours: bool) {
+    pub(crate) fn add(&mut self, id: ConnectionId, ours: bool, relayed: bool) {
         let state = State::Proving;
         let (opened, moved_out, moved_in, retired) = (false, false, false, false);
         self.links.push(Link {
             id,
             ours,
+            relayed,
             state,
             opened,
             moved_out,
@@ -236,7 +238,9 @@ impl Table {
 
     fn choose(&mut self, acts: &mut Vec<Act>) {
         let rank = |link: &Link| match link.state {
-            State::Proven { at } if !link.retired => Some((link.ours == self.lower, at)),
+            State::Proven { at } if !link.retired => {
+                Some((!link.relayed, link.ours == self.lower, at))
+            }
             _ => None,
         };
         let best = self
@@ -275,7 +279,7 @@ mod tests {
     #[test]
     fn one_link_goes_up_once_and_down_once() {
         let mut table = Table::new(true);
-        table.add(id(1), true);
+        table.add(id(1), true, false);
         assert_eq!(
             table.proven(id(1), 1, None),
             [Up, Open(id(1)), Activate(id(1))]
@@ -290,8 +294,8 @@ mod tests {
         for first_ours in [true, false] {
             let mut table = Table::new(true);
             let (ours, theirs) = (id(1), id(2));
-            table.add(ours, true);
-            table.add(theirs, false);
+            table.add(ours, true, false);
+            table.add(theirs, false, false);
             let (first, second) = if first_ours {
                 (ours, theirs)
             } else {
@@ -315,10 +319,19 @@ mod tests {
     }
 
     #[test]
+    fn a_direct_link_replaces_a_relayed_one_that_would_otherwise_win() {
+        let mut table = Table::new(true);
+        table.add(id(1), false, false);
+        table.add(id(2), true, true);
+        table.proven(id(1), 1, None);
+        assert_eq!(table.proven(id(2), 2, None), [Open(id(2)), Move(id(2))]);
+    }
+
+    #[test]
     fn when_the_better_link_dies_early_the_other_takes_over_without_a_flap() {
         let mut table = Table::new(true);
-        table.add(id(1), true);
-        table.add(id(2), false);
+        table.add(id(1), true, false);
+        table.add(id(2), false, false);
         table.proven(id(2), 1, None);
         table.proven(id(1), 2, None);
         assert_eq!(table.ended(id(1)), [Activate(id(2))]);
@@ -330,9 +343,9 @@ mod tests {
     #[test]
     fn a_peer_that_came_back_replaces_its_dead_link_through_down_and_up() {
         let mut table = Table::new(true);
-        table.add(id(1), true);
+        table.add(id(1), true, false);
         table.proven(id(1), 1, None);
-        table.add(id(2), false);
+        table.add(id(2), false, false);
         // Challenged at 5, long after link 1 was proven, and the dialer knows of no other link.
         assert_eq!(table.proven(id(2), 6, Some(5)), [Abort(id(1)), Park]);
         assert!(table.is_up() && !table.is_usable());
@@ -342,8 +355,8 @@ mod tests {
     #[test]
     fn a_dialer_that_is_alone_does_not_kill_a_link_proven_after_its_challenge() {
         let mut table = Table::new(true);
-        table.add(id(1), true);
-        table.add(id(2), false);
+        table.add(id(1), true, false);
+        table.add(id(2), false, false);
         table.proven(id(1), 6, None);
         let acts = table.proven(id(2), 7, Some(5));
         assert_eq!(acts, [Open(id(2)), Move(id(2))]);
@@ -353,7 +366,7 @@ mod tests {
     fn hanging_up_closes_all_links_and_reports_down_once() {
         let mut table = Table::new(false);
         for n in 1..=3 {
-            table.add(id(n), n == 1);
+            table.add(id(n), n == 1, false);
         }
         table.proven(id(1), 1, None);
         table.proven(id(2), 2, None);

@@ -1,4 +1,4 @@
-//! The first layer of admission, on TCP: a Noise handshake bound to the cluster. The negotiated protocol is
+//! The first layer of admission, on TCP and circuits: a Noise handshake bound to the cluster. Its protocol name is
 //! `/starling/CLUSTER/noise`, so a node of another cluster fails during negotiation and both sides can report why. The
 //! handshake's prologue is derived from the secret, so knowing the cluster ID is not enough to complete it. All other
 //! protocols run on top of this. QUIC has no equivalent hook, and relies on the link proof (`proof.rs`) alone.
@@ -11,17 +11,20 @@ use futures::io::BufReader;
 use futures::{AsyncRead, AsyncWrite, FutureExt, TryFutureExt};
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::Boxed;
-use libp2p::core::transport::timeout::TransportTimeoutError;
+use libp2p::core::transport::timeout::{TransportTimeout, TransportTimeoutError};
 use libp2p::core::upgrade::{
     InboundConnectionUpgrade, OutboundConnectionUpgrade, UpgradeInfo, Version,
 };
 use libp2p::identity::Keypair;
-use libp2p::{PeerId, Transport, noise, tcp, yamux};
+use libp2p::{PeerId, Transport, noise, relay, tcp, yamux};
 
 use crate::{ClusterSecret, NetError};
 
-/// Timeout for connecting and the handshake together, in either direction.
+/// Timeout for opening a TCP connection, which takes one round trip.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Timeout for connecting and the handshake together, in either direction. They take more than four round trips.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Size of a connection's read buffer, in bytes.
 const READ_BUFFER: usize = 32 << 10;
@@ -40,6 +43,9 @@ pub(crate) enum AdmissionError {
     /// The connection closed or broke during the handshake.
     #[error("the connection closed during the handshake")]
     Interrupted(#[source] noise::Error),
+    /// The handshake took longer than [`HANDSHAKE_TIMEOUT`].
+    #[error("the handshake timed out")]
+    TimedOut,
 }
 
 impl From<noise::Error> for AdmissionError {
@@ -129,36 +135,64 @@ where
     }
 }
 
-/// The transport of a node: TCP with [`ClusterNoise`] and Yamux, and QUIC if that feature is enabled.
-pub(crate) fn transport(
-    key: &Keypair,
-    secret: &ClusterSecret,
-) -> Result<Boxed<(PeerId, StreamMuxerBox)>, NetError> {
+/// Adds [`ClusterNoise`] and Yamux to a transport of byte streams.
+fn secure<T>(transport: T, noise: ClusterNoise) -> Boxed<(PeerId, StreamMuxerBox)>
+where
+    T: Transport<Error = SocketError> + Send + Unpin + 'static,
+    T::Output: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    T::Dial: Send + 'static,
+    T::ListenerUpgrade: Send + 'static,
+{
     let mut yamux = yamux::Config::default();
     yamux.set_max_num_streams(YAMUX_STREAMS);
     // `V1` costs one round trip per connection. With `V1Lazy` the dialer sends data before the protocol is agreed, so a
     // node of another cluster would be indistinguishable from garbage.
-    let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
-        .map_err(SocketError)
+    let secured = transport
         .upgrade(Version::V1)
-        .authenticate(ClusterNoise::new(key, secret)?)
+        .authenticate(noise)
         .multiplex(yamux)
-        .timeout(CONNECT_TIMEOUT)
+        .timeout(HANDSHAKE_TIMEOUT)
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
-        // The timeout's own type cannot be named for a downcast, so report it as an `io::ErrorKind`.
+        // The timeout's own type cannot be named for a downcast.
         .map_err(|error| match error {
-            TransportTimeoutError::Timeout => SocketError(io::ErrorKind::TimedOut.into()),
+            TransportTimeoutError::Timeout => {
+                SocketError(io::Error::other(AdmissionError::TimedOut))
+            }
             error => SocketError(io::Error::other(error)),
         });
+    Transport::boxed(secured)
+}
+
+/// The transport of a node: TCP and relay circuits, and QUIC if that feature is enabled.
+pub(crate) fn transport(
+    key: &Keypair,
+    secret: &ClusterSecret,
+    circuits: relay::client::Transport,
+) -> Result<Boxed<(PeerId, StreamMuxerBox)>, NetError> {
+    let noise = ClusterNoise::new(key, secret)?;
+    let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
+    let tcp =
+        TransportTimeout::with_outgoing_timeout(tcp, CONNECT_TIMEOUT).map_err(
+            |error| match error {
+                TransportTimeoutError::Timeout => SocketError(io::ErrorKind::TimedOut.into()),
+                TransportTimeoutError::TimerError(error) | TransportTimeoutError::Other(error) => {
+                    SocketError(error)
+                }
+            },
+        );
+    let circuits = circuits.map_err(|error| SocketError(io::Error::other(error)));
+    let tcp = secure(circuits, noise.clone())
+        .or_transport(secure(tcp, noise))
+        .map(|either, _| either.into_inner());
     #[cfg(feature = "quic")]
     {
         let mut config = libp2p::quic::Config::new(key);
-        config.handshake_timeout = CONNECT_TIMEOUT;
+        config.handshake_timeout = HANDSHAKE_TIMEOUT;
         let quic = libp2p::quic::tokio::Transport::new(config)
             .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
             .map_err(|error| match error {
                 libp2p::quic::Error::HandshakeTimedOut => {
-                    SocketError(io::ErrorKind::TimedOut.into())
+                    SocketError(io::Error::other(AdmissionError::TimedOut))
                 }
                 error => SocketError(io::Error::other(error)),
             });

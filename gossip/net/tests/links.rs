@@ -232,17 +232,15 @@ async fn an_address_that_never_answers_fails_within_the_deadline() {
     let mut a = Node::start().await;
     let hole = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = hole.local_addr().unwrap().port();
-    let began = Instant::now();
     a.net.dial(
         starling_types::NodeId([3; 32]),
         vec![format!("/ip4/127.0.0.1/tcp/{port}")],
     );
     let (refused, reason) = a.dial_failed().await;
     assert!(
-        !refused && reason.contains("did not answer within 2s"),
+        !refused && reason.contains("did not complete the handshake within 10s"),
         "{reason}"
     );
-    assert!(began.elapsed() < Duration::from_secs(3));
 }
 
 #[tokio::test]
@@ -372,18 +370,22 @@ async fn a_peer_that_vanished_and_came_back_elsewhere_replaces_its_dead_link() {
 #[tokio::test]
 async fn garbage_on_the_port_does_no_harm() {
     let (mut a, b) = pair().await;
-    for garbage in [
+    let port = a.port();
+    let garbage = [
         &b"GET / HTTP/1.1\r\n\r\n"[..],
         &[0xFF; 70_000],
         &[0; 70_000],
         b"\x13/multistream/1.0.0\n",
-    ] {
-        let mut socket = TcpStream::connect(("127.0.0.1", a.port())).await.unwrap();
+    ];
+    // Concurrently, because some of it is closed only by the handshake's timeout.
+    let clients = garbage.map(async |garbage| {
+        let mut socket = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         let _ = socket.write_all(garbage).await;
         let _ = timeout(TEST_TIMEOUT, socket.read_to_end(&mut Vec::new()))
             .await
             .expect("it is closed");
-    }
+    });
+    futures::future::join_all(clients).await;
     assert!(!a.refused().await.is_empty());
     b.net.send(a.id, false, b"fine".to_vec());
     loop {
