@@ -8,7 +8,7 @@ const VARIABLE: &str = "STARLING_TEST_TIMEOUTS";
 pub struct Timeouts {
     /// Minimum duration of a problem before it is reported. This hides restarts and lets nodes agree on a sender.
     pub notify: Duration,
-    /// Interval between test writes to a working disk.
+    /// Interval between checks of a working disk.
     pub disk_check: Duration,
     /// Maximum time without progress in a transfer.
     pub fetch: Duration,

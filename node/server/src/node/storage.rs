@@ -1,5 +1,7 @@
-//! Monitors whether the disk is writable, from the store's results and periodic test writes to the task directory. Each
+//! Monitors whether the disk is writable, from the store's results and periodic checks of the task directory. Each
 //! change is reported to the engine and logged. Repeated errors are rate-limited.
+//!
+//! Any write commits the file system's journal and wears flash storage, so most checks write nothing.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -7,9 +9,12 @@ use std::time::Duration;
 
 use starling_wire::{Epoch, Outcome, TaskId, Time};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 /// Interval between test writes to a failing disk.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between test writes to a disk that appears to work.
+const WRITE_INTERVAL: Duration = Duration::from_secs(3600);
 /// A test write that takes longer counts as failed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The data of a test write. About as much as a task needs to start.
@@ -38,7 +43,7 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Starts periodic test writes to the task directory. They stop when the value is dropped.
+    /// Starts periodic checks of the task directory. They stop when the value is dropped.
     pub fn watch(tasks: PathBuf, interval: Duration) -> Self {
         let (status, directory) = watch::channel(None);
         let (failed_starts, unchecked) = mpsc::channel(MAX_FAILED_STARTS);
@@ -110,8 +115,8 @@ impl Storage {
     }
 }
 
-/// Writes a test file to `directory` periodically, and immediately after a failed start. The write may block, so it runs on a
-/// separate thread.
+/// Checks `directory` periodically. Writes a test file if the disk appears to fail, after a failed start, and hourly. A
+/// check may block, so it runs on a separate thread.
 async fn monitor_directory(
     directory: PathBuf,
     interval: Duration,
@@ -120,9 +125,15 @@ async fn monitor_directory(
     status: watch::Sender<Option<String>>,
 ) {
     let mut unchecked = Vec::new();
+    let mut next_write = Instant::now();
     loop {
         let path = directory.join("trial");
-        let mut trial = tokio::task::spawn_blocking(move || write_trial(&path));
+        let is_due = Instant::now() >= next_write;
+        if is_due {
+            next_write = Instant::now() + WRITE_INTERVAL;
+        }
+        let must_write = is_due || !unchecked.is_empty() || status.borrow().is_some();
+        let mut trial = tokio::task::spawn_blocking(move || check(&path, must_write));
         let tried = match tokio::time::timeout(WRITE_TIMEOUT, &mut trial).await {
             Ok(tried) => tried,
             Err(_) => {
@@ -176,11 +187,28 @@ async fn report_ends(
     }
 }
 
-/// Does not sync: a full, read-only or missing disk fails the write anyway, and syncing would wear out flash storage.
-fn write_trial(path: &Path) -> std::io::Result<()> {
-    let written = std::fs::File::create(path).and_then(|mut file| file.write_all(&TRIAL));
-    let removed = std::fs::remove_file(path);
-    written.and(removed)
+/// Writes the test file, unless that is optional and the disk appears to work.
+fn check(path: &Path, must_write: bool) -> std::io::Result<()> {
+    if !must_write && appears_writable(path) {
+        return Ok(());
+    }
+    // A new file also needs a free inode. If the removal fails, so does the write.
+    let _ = std::fs::remove_file(path);
+    // A full, read-only or missing disk fails the write even without a sync.
+    let mut file = std::fs::File::create(path)?;
+    let written = file.write_all(&TRIAL);
+    written.and(file.set_len(0))
+}
+
+/// Whether the test file can be opened for writing, and its file system has free blocks and inodes. The mount flags are
+/// not enough, because ext4 can become read-only after an error without changing them.
+fn appears_writable(path: &Path) -> bool {
+    let file = std::fs::File::options().write(true).open(path);
+    let space = file.ok().and_then(|file| rustix::fs::fstatvfs(file).ok());
+    space.is_some_and(|space| {
+        let has_inodes = space.f_files == 0 || space.f_favail > 0;
+        has_inodes && space.f_bavail.saturating_mul(space.f_frsize) >= TRIAL.len() as u64
+    })
 }
 
 /// Limits the logging of a repeated failure with exponential backoff.
@@ -298,9 +326,20 @@ mod tests {
         while storage.health_change(None).is_none() {
             assert_eq!(storage.next().await, None);
         }
-        assert!(
-            directory.read_dir().unwrap().next().is_none(),
-            "the test file is removed"
-        );
+    }
+
+    #[test]
+    fn checking_a_working_disk_writes_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("trial");
+        check(&path, false).unwrap();
+        let file = std::fs::File::open(&path).unwrap();
+        assert_eq!(file.metadata().unwrap().len(), 0);
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        let is_untouched = || path.metadata().unwrap().modified().unwrap() == std::time::UNIX_EPOCH;
+        check(&path, false).unwrap();
+        assert!(is_untouched());
+        check(&path, true).unwrap();
+        assert!(!is_untouched());
     }
 }
