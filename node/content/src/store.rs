@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -292,6 +292,30 @@ impl Store {
         Ok(())
     }
 
+    /// Reads up to `limit` bytes of a chunk from `offset`. Only a read from the start verifies the chunk as [`Store::get`]
+    /// does, so that sending a chunk in small parts hashes it once. The receiver must verify the whole.
+    pub fn get_part(
+        &self,
+        hash: Digest,
+        offset: u32,
+        limit: usize,
+    ) -> Result<Vec<u8>, ContentError> {
+        if offset == 0 {
+            let mut bytes = self.get(hash)?;
+            bytes.truncate(limit);
+            return Ok(bytes);
+        }
+        let path = self.shared.chunk_path(hash);
+        let limit = limit.min(crate::CHUNK);
+        let mut bytes = Vec::with_capacity(limit);
+        let read = File::open(&path).and_then(|mut file| {
+            file.seek(SeekFrom::Start(offset.into()))?;
+            file.take(limit as u64).read_to_end(&mut bytes)
+        });
+        read.map_err(|error| ContentError::io("read", &path, error))?;
+        Ok(bytes)
+    }
+
     /// Reads and verifies a chunk. A corrupt chunk is deleted and counts as missing from then on.
     pub fn get(&self, hash: Digest) -> Result<Vec<u8>, ContentError> {
         let shared = &*self.shared;
@@ -443,6 +467,21 @@ mod tests {
     fn age(store: &Store, packed: &Packed, hours: u64) {
         let then = SystemTime::now() - Duration::from_secs(hours * 3600);
         store.shared.index().used(packed.name(), then);
+    }
+
+    #[test]
+    fn a_chunk_is_read_in_parts_and_verified_with_the_first() {
+        let (dir, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let store = Store::open(dir.path(), 1 << 30).unwrap();
+        let file = packed(files.path(), "file", b"0123456789");
+        put(&store, &file).unwrap();
+        let hash = file.list.chunks[0].hash;
+        for (offset, part) in [(0, "0123"), (4, "4567"), (8, "89"), (u32::MAX, "")] {
+            assert_eq!(store.get_part(hash, offset, 4).unwrap(), part.as_bytes());
+        }
+        fs::write(store.shared.chunk_path(hash), "012345678x").unwrap();
+        assert!(store.get_part(hash, 0, 4).is_err() && !store.has(hash));
+        assert!(store.get_part(hash, 4, 4).is_err());
     }
 
     #[test]

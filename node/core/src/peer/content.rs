@@ -10,7 +10,7 @@ pub enum ContentRequest {
     /// The chunk list of a content, as a byte stream. Empty if the node lacks it.
     List(Digest),
     /// The concatenated chunks, starting at byte `skip` of the first, up to `most` bytes in total. The stream ends
-    /// before the first missing chunk.
+    /// before the first missing chunk, or earlier if the node's upload budget is small.
     Chunks {
         hashes: Vec<Digest>,
         skip: u32,
@@ -32,6 +32,9 @@ pub enum ContentRequest {
     Results(TaskId),
     /// Exports or imports a volume: `ArchiveProgress` items, each within a `Result`.
     Archive(ArchiveRequest),
+    /// Registers the caller as downloading a content until it closes the stream. Each item lists the earlier downloaders
+    /// and whether they are still active: `Vec<(NodeId, bool)>` within a `Result`. Since version 9.
+    Download(Digest),
 }
 
 /// An image or file that a node can export.

@@ -52,6 +52,28 @@ fn cksum(path: &Path) -> String {
     String::from_utf8(output.unwrap().stdout).unwrap()
 }
 
+/// The link's queue holds two seconds of data, which is longer than the failure detector waits.
+#[tokio::test]
+async fn a_transfer_over_a_slow_link_does_not_starve_heartbeats() {
+    let Some(wires) = crate::partitions::wires(2) else {
+        return;
+    };
+    let world = World::on(&wires, 2).await;
+    wires.limit_rate("1mbit").unwrap();
+    let dir = temp_dir();
+    let file = dir.path().join("data");
+    fs::write(&file, data(768 << 10, 3)).unwrap();
+    let on = ["run", "--wait", "--constraint", "name=node-1", "--file"];
+    let run = [&on[..], &[file.to_str().unwrap(), "--", "true"]].concat();
+    world.cli(0, &run).await.ok();
+    for at in 0..2 {
+        let metrics = world.client(at).metrics().await.unwrap();
+        let is_zero = |line: &str| line == "starling_gossip_deaths_total 0";
+        assert!(metrics.lines().any(is_zero), "{metrics}");
+    }
+    world.end().await;
+}
+
 /// Waits until all task directories are removed.
 async fn wait_for_cleanup(world: &World, members: usize) {
     let dirs: Vec<_> = (0..members)

@@ -44,7 +44,9 @@ pub async fn serve(
                     // Let the caller wait, as it would for an unreachable node.
                     let _ = tokio::time::timeout(FAULT_SILENCE_TIMEOUT, reply.caller_gone()).await;
                 }
-                Ok(PeerRequest::Content(request)) => contents.answer(request, reply).await,
+                Ok(PeerRequest::Content(request)) => {
+                    contents.answer(call.from, request, reply).await;
+                }
                 Ok(PeerRequest::Ingress(request)) => {
                     local
                         .ingress

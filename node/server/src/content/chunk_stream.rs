@@ -1,5 +1,5 @@
-//! A stream of chunks from one request. A stream carries at most one window per round trip, so a fast link needs
-//! several in parallel.
+//! A sequence of chunks that is downloaded with one request at a time. A request carries at most 256 KiB per round trip,
+//! so a fast or long link needs several sequences in parallel.
 
 use std::collections::VecDeque;
 
@@ -16,6 +16,7 @@ use super::serve::MAX_CHUNKS_PER_REQUEST;
 const WRITES: usize = 4;
 
 /// A sequence of chunks to download.
+#[derive(Default)]
 pub(super) struct ChunkStream {
     /// The chunks not yet received.
     queue: VecDeque<Chunk>,
@@ -27,62 +28,22 @@ pub(super) struct ChunkStream {
 }
 
 impl ChunkStream {
-    pub(super) fn of(queue: VecDeque<Chunk>) -> Self {
-        Self {
-            queue,
-            buffer: Vec::new(),
-            writes: JoinSet::new(),
-            stored: 0,
-        }
-    }
-
     /// Whether all chunks have been received.
     pub(super) fn is_complete(&self) -> bool {
         self.queue.is_empty()
     }
 
-    /// Splits off up to `count` streams of about `bytes` each, in whole chunks. This stream retains the first such
-    /// share.
-    pub(super) fn split(&mut self, bytes: u32, count: usize) -> Vec<Self> {
-        let mut rest = self.queue.split_off(self.first(bytes));
-        let streams = (0..count)
-            .map(|_| {
-                let mut stream = Self::of(std::mem::take(&mut rest));
-                rest = stream.queue.split_off(stream.first(bytes));
-                stream
-            })
-            .filter(|stream| !stream.is_complete())
-            .collect();
-        // The remainder stays with this stream.
-        self.queue.append(&mut rest);
-        streams
-    }
-
-    /// The number of chunks that cover the next `bytes` bytes.
-    fn first(&self, bytes: u32) -> usize {
-        let wanted = u64::from(bytes) + self.buffer.len() as u64;
-        let mut asked = 0;
-        let enough = |chunk: &&Chunk| {
-            let more = asked < wanted;
-            asked += u64::from(chunk.len);
-            more
-        };
-        self.queue
-            .iter()
-            .take(MAX_CHUNKS_PER_REQUEST)
-            .take_while(enough)
-            .count()
+    /// If this stream is complete, takes the next chunks of `pending` that cover `bytes` bytes.
+    pub(super) fn refill(&mut self, pending: &mut VecDeque<Chunk>, bytes: u32) {
+        if self.is_complete() {
+            let count = covering(pending, bytes.into());
+            self.queue.extend(pending.drain(..count));
+        }
     }
 
     /// The number of chunks stored since the last call.
     pub(super) fn stored(&mut self) -> u64 {
         std::mem::take(&mut self.stored)
-    }
-
-    /// Takes over another stream's stored count and outstanding chunks.
-    pub(super) fn resume(&mut self, other: Self) {
-        self.stored += other.stored;
-        self.queue.extend(other.queue);
     }
 
     /// Waits until all received chunks are written.
@@ -148,6 +109,18 @@ impl ChunkStream {
     }
 }
 
+/// The number of chunks that cover the first `bytes` bytes, up to the limit of one request.
+fn covering(chunks: &VecDeque<Chunk>, bytes: u64) -> usize {
+    let mut covered = 0;
+    let is_needed = |chunk: &&Chunk| {
+        let is_needed = covered < bytes;
+        covered += u64::from(chunk.len);
+        is_needed
+    };
+    let chunks = chunks.iter().take(MAX_CHUNKS_PER_REQUEST);
+    chunks.take_while(is_needed).count()
+}
+
 impl Contents {
     /// Requests up to `most` bytes of a stream and stores them. Returns the number of bytes received.
     pub(super) async fn request_chunks(
@@ -156,7 +129,8 @@ impl Contents {
         stream: &mut ChunkStream,
         most: u32,
     ) -> Result<usize, HolderError> {
-        let chunks = stream.queue.iter().take(stream.first(most));
+        let count = covering(&stream.queue, u64::from(most) + stream.buffer.len() as u64);
+        let chunks = stream.queue.iter().take(count);
         let request = ContentRequest::Chunks {
             hashes: chunks.map(|chunk| chunk.hash).collect(),
             skip: u32::try_from(stream.buffer.len()).unwrap_or(0),

@@ -4,8 +4,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use futures::future::join_all;
-use starling_content::{CHUNK, Chunk, ContentError, MAX_LIST};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use starling_content::{Chunk, ContentError, MAX_LIST};
 use starling_core::peer::content::ContentRequest;
 use starling_core::peer::{PeerRequest, open};
 use starling_net::CallStream;
@@ -14,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Contents;
 use super::chunk_stream::ChunkStream;
-use super::rate_limit::Window;
+use super::window::{MIN_WINDOW, Window};
 
 /// Maximum time without data from a holder.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,8 +23,12 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum number of holders tried per round.
 const MAX_HOLDERS: usize = 64;
-/// Maximum number of parallel streams.
-const STREAMS: u32 = 4;
+/// Maximum number of parallel requests of one download. All downloads together stay below the limit of calls to a peer.
+const STREAMS: u32 = 12;
+/// The bytes that the multiplexer lets one request carry per round trip.
+const STREAM_WINDOW: u32 = 256 << 10;
+/// For fewer missing bytes, looking for a nearer node costs more time than it saves.
+const MIN_SHARED_BYTES: u64 = 128 << 10;
 /// Transfers of at least this many bytes emit progress events, at this interval.
 const MIN_REPORTED_BYTES: u64 = 16 << 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -89,6 +94,8 @@ struct Progress {
     received: u64,
     /// Number of chunks verified and stored.
     stored: u64,
+    /// The time of the last stored chunk, postponed by the time spent waiting for other nodes' downloads.
+    moved: Instant,
     last: Instant,
 }
 
@@ -120,10 +127,10 @@ impl Contents {
             total: 0,
             received: 0,
             stored: 0,
+            moved: begun,
             last: begun,
         };
         let mut problem = "no other node is reachable".to_owned();
-        let mut moved = begun;
         loop {
             let mut holders = self.holders(label.job).await;
             // Try the preferred holder first.
@@ -134,7 +141,7 @@ impl Contents {
                     .fetch_from_holder(holder, name, label, &mut progress)
                     .await;
                 if progress.stored > before {
-                    moved = Instant::now();
+                    progress.moved = Instant::now();
                 }
                 match left {
                     Ok(()) => {
@@ -155,7 +162,7 @@ impl Contents {
                     }
                 }
             }
-            if moved.elapsed() > stall_timeout {
+            if progress.moved.elapsed() > stall_timeout {
                 let what = label.what.clone();
                 return Err(FetchError::Unavailable { what, problem });
             }
@@ -215,81 +222,114 @@ impl Contents {
                 .await?;
         }
         let _hold = self.store().hold(name);
-        let missing = self.store().missing(name);
-        progress.total = progress.received
-            + missing
-                .iter()
-                .map(|chunk| u64::from(chunk.len))
-                .sum::<u64>();
-        self.chunks(holder, missing.into(), label, progress).await?;
-        if self.store().is_whole(name) {
-            Ok(())
-        } else {
-            Err(HolderError::Holder("the transfer is incomplete".to_owned()))
+        let mut registration = match size(&self.store().missing(name)) < MIN_SHARED_BYTES {
+            true => None,
+            false => self.register(holder, name).await?,
+        };
+        if let Some(registration) = &mut registration
+            && let Some(nearer) = self.nearer_downloader(registration).await
+        {
+            let start = Instant::now();
+            registration.wait_for(nearer).await;
+            progress.moved += start.elapsed();
+            match self.chunks(nearer, name, label, progress).await {
+                Err(HolderError::Holder(why)) => {
+                    tracing::debug!(node = %nearer.short(), what = %label.what, %why, "fetch from a nearer node failed");
+                }
+                result => return result,
+            }
         }
+        self.chunks(holder, name, label, progress).await
     }
 
-    /// Fetches chunks with a window that adapts to the link: one stream on a slow link, several in parallel on a fast
-    /// one.
+    /// Fetches the missing chunks of a content whose list is known.
     async fn chunks(
         &self,
         holder: NodeId,
-        queue: VecDeque<Chunk>,
+        name: Digest,
         label: &Label,
         progress: &mut Progress,
     ) -> Result<(), HolderError> {
-        let mut window = Window::new();
-        let mut stream = ChunkStream::of(queue);
-        while !stream.is_complete() {
-            let start = Instant::now();
-            let result = self.round(holder, &mut stream, window.bytes()).await;
+        let missing = self.store().missing(name);
+        progress.total = progress.received + size(&missing);
+        let mut streams = Vec::new();
+        let mut result = self
+            .download(holder, missing.into(), &mut streams, label, progress)
+            .await;
+        for mut stream in streams {
+            result = stream.settle().await.and(result);
             progress.stored += stream.stored();
-            let received = result?;
+        }
+        result?;
+        match self.store().is_whole(name) {
+            true => Ok(()),
+            false => Err(HolderError::Holder("the transfer is incomplete".to_owned())),
+        }
+    }
+
+    /// Keeps a window of requests in flight: a few small ones on a slow link, and many large ones on a fast one. The
+    /// holder's budget protects its uplink; this window protects the downlink, also from holders of earlier versions.
+    /// Streams without a request are left in `idle`, and may still be writing.
+    async fn download(
+        &self,
+        holder: NodeId,
+        mut pending: VecDeque<Chunk>,
+        idle: &mut Vec<ChunkStream>,
+        label: &Label,
+        progress: &mut Progress,
+    ) -> Result<(), HolderError> {
+        let mut window = Window::default();
+        let mut requests = FuturesUnordered::new();
+        let mut in_flight = 0;
+        loop {
+            let most = request_size(window.bytes());
+            while requests.len() < STREAMS as usize && in_flight + most <= window.bytes() {
+                // Finish partial chunks first, because they are lost if the holder fails.
+                idle.sort_by_key(|stream| !stream.is_complete());
+                let mut stream = idle.pop().unwrap_or_default();
+                stream.refill(&mut pending, most);
+                if stream.is_complete() {
+                    idle.push(stream);
+                    break;
+                }
+                in_flight += most;
+                requests.push(async move {
+                    let start = Instant::now();
+                    let received = self.request_chunks(holder, &mut stream, most).await;
+                    (stream, most, received, start.elapsed())
+                });
+            }
+            let Some((mut stream, asked, received, took)) = requests.next().await else {
+                return Ok(());
+            };
+            in_flight -= asked;
+            progress.stored += stream.stored();
+            idle.push(stream);
+            let received = u32::try_from(received?).unwrap_or(u32::MAX);
             if received == 0 {
                 return Err(HolderError::Holder("the peer lacks some chunks".to_owned()));
             }
-            progress.received += received as u64;
-            window.received(u32::try_from(received).unwrap_or(u32::MAX), start.elapsed());
-            if progress.total >= MIN_REPORTED_BYTES && progress.last.elapsed() > PROGRESS_INTERVAL {
-                progress.last = Instant::now();
-                let (received, total) = (progress.received >> 20, progress.total >> 20);
-                let (what, from) = (&label.what, self.node_name(holder).await);
-                self.emit_event(
-                    label,
-                    format!("{what}: received {received} of {total} MiB from {from}"),
-                );
-            }
+            // A larger response takes several round trips even without a queue.
+            let delay = match received.div_ceil(STREAM_WINDOW) {
+                1 => window.measure(took),
+                round_trips => window.delay_of(took / round_trips),
+            };
+            window.adapt(received, delay);
+            progress.received += u64::from(received);
+            self.report_progress(holder, label, progress).await;
         }
-        let settled = stream.settle().await;
-        progress.stored += stream.stored();
-        settled
     }
 
-    /// Requests up to `most` bytes. Returns the number received.
-    async fn round(
-        &self,
-        holder: NodeId,
-        stream: &mut ChunkStream,
-        most: u32,
-    ) -> Result<usize, HolderError> {
-        let share = most / STREAMS;
-        if (share as usize) < CHUNK {
-            return self.request_chunks(holder, stream, most).await;
+    async fn report_progress(&self, holder: NodeId, label: &Label, progress: &mut Progress) {
+        if progress.total >= MIN_REPORTED_BYTES && progress.last.elapsed() > PROGRESS_INTERVAL {
+            progress.last = Instant::now();
+            let (received, total) = (progress.received >> 20, progress.total >> 20);
+            let (what, from) = (&label.what, self.node_name(holder).await);
+            self.emit_event(
+                label,
+                format!("{what}: received {received} of {total} MiB from {from}"),
+            );
         }
-        let others = stream.split(share, STREAMS as usize - 1);
-        let others = others.into_iter().map(async |mut other| {
-            let received = self.request_chunks(holder, &mut other, 2 * share).await;
-            let settled = other.settle().await;
-            (other, settled.and(received))
-        });
-        let (received, others) =
-            tokio::join!(self.request_chunks(holder, stream, share), join_all(others));
-        let mut all = received;
-        for (other, received) in others {
-            stream.resume(other);
-            all = all.and_then(|all| Ok(all + received?));
-        }
-        all
     }
 
     pub(super) async fn ask(
@@ -309,6 +349,16 @@ impl Contents {
         let done = tokio::task::spawn_blocking(move || work(store)).await;
         Ok(done.map_err(|error| HolderError::Holder(error.to_string()))??)
     }
+}
+
+/// The size of one request: a quarter of the window, and more than a stream's window only if all streams are in use.
+fn request_size(window: u32) -> u32 {
+    let quarter = (window / 4).clamp(MIN_WINDOW, STREAM_WINDOW);
+    quarter.max(window / STREAMS)
+}
+
+fn size(chunks: &[Chunk]) -> u64 {
+    chunks.iter().map(|chunk| u64::from(chunk.len)).sum()
 }
 
 pub(super) async fn next(stream: &mut CallStream) -> Result<Option<Vec<u8>>, HolderError> {

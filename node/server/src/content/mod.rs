@@ -9,9 +9,11 @@
 //! The engine knows only the file list in a job's spec. This module decides when files are fetched, and from which
 //! node.
 
+mod budget;
 mod capture;
 mod chunk_stream;
 mod collect;
+mod downloaders;
 mod export;
 mod fetch;
 mod image;
@@ -22,6 +24,7 @@ mod spread;
 mod stage;
 mod volume_archives;
 mod volumes;
+mod window;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,6 +42,8 @@ use tokio::sync::Semaphore;
 
 use crate::cluster::NodeService;
 use crate::node::task_rules::ImageDirs;
+use budget::UploadBudget;
+use downloaders::Downloads;
 use rate_limit::RateLimit;
 
 pub(crate) use export::Offer;
@@ -49,8 +54,8 @@ pub(crate) use volume_archives::until_silent;
 
 /// Maximum number of concurrent downloads.
 const FETCHES: usize = 4;
-/// Maximum number of chunk requests served concurrently.
-const SERVED: usize = 8;
+/// Maximum number of chunk requests that are read from disk and sent concurrently.
+const SERVED: usize = 16;
 
 /// The content service of a node. Clones share their state.
 #[derive(Clone)]
@@ -65,6 +70,8 @@ struct Shared {
     me: NodeRef,
     clock: Clock,
     rate_limit: RateLimit,
+    budget: UploadBudget,
+    downloads: Downloads,
     /// Maximum time without progress in a transfer.
     fetch_timeout: Duration,
     executor: Executors,
@@ -101,6 +108,8 @@ impl Contents {
                 me,
                 clock,
                 rate_limit: RateLimit::new(rate),
+                budget: UploadBudget::new(),
+                downloads: Downloads::default(),
                 fetch_timeout,
                 executor,
                 images,

@@ -1,50 +1,9 @@
-//! Flow control for content transfers. Each request asks for as much data as recently arrived in a fraction of a
-//! second. This bounds the time that heartbeats queue behind file data, however slow the link is. A node can also have
-//! an upload rate limit.
+//! The upload rate limit that a user has configured.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
-
-/// Minimum and maximum window in bytes.
-const WINDOW: (u32, u32) = (64 << 10, 32 << 20);
-/// Initial window in bytes.
-const INITIAL_WINDOW: u32 = 256 << 10;
-/// Target duration of one response. A fraction of the failure detector's timeout.
-const TARGET_DURATION: Duration = Duration::from_millis(150);
-
-/// The adaptive size of a request.
-#[derive(Debug)]
-pub(super) struct Window(u32);
-
-impl Window {
-    pub(super) const fn new() -> Self {
-        Self(INITIAL_WINDOW)
-    }
-
-    /// The number of bytes to request.
-    pub(super) const fn bytes(&self) -> u32 {
-        self.0
-    }
-
-    /// Adapts the window after `bytes` arrived in the time `within`.
-    pub(super) fn received(&mut self, bytes: u32, within: Duration) {
-        let micros = within.as_micros().max(1);
-        let in_time = u128::from(bytes) * TARGET_DURATION.as_micros() / micros;
-        // Limit the change, because a single response may be an outlier.
-        let most = u128::from(self.0) * 2;
-        let least = u128::from(self.0) / 4;
-        // A short response is no evidence that a larger window would be as fast.
-        let wanted = if bytes < self.0 && in_time > u128::from(self.0) {
-            u128::from(self.0)
-        } else {
-            in_time.clamp(least, most)
-        };
-        let bounded = wanted.clamp(WINDOW.0.into(), WINDOW.1.into());
-        self.0 = u32::try_from(bounded).unwrap_or(WINDOW.1);
-    }
-}
 
 /// A node's upload rate limit.
 #[derive(Debug)]
@@ -85,31 +44,6 @@ impl RateLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_window_converges_to_the_target_duration_at_any_rate() {
-        for rate in [1u64 << 20, 10 << 20, 100 << 20, 10 << 30] {
-            let mut window = Window::new();
-            for _ in 0..40 {
-                let bytes = window.bytes();
-                window.received(
-                    bytes,
-                    Duration::from_secs_f64(f64::from(bytes) / rate as f64),
-                );
-            }
-            let target = rate as f64 * TARGET_DURATION.as_secs_f64();
-            let wanted = target.clamp(f64::from(WINDOW.0), f64::from(WINDOW.1));
-            let off = f64::from(window.bytes()) / wanted;
-            assert!(
-                (0.9..1.1).contains(&off),
-                "{rate}: {} of {wanted}",
-                window.bytes()
-            );
-        }
-        let mut window = Window::new();
-        window.received(100, Duration::from_micros(1));
-        assert_eq!(window.bytes(), INITIAL_WINDOW);
-    }
 
     #[test]
     fn uploads_respect_the_rate_limit() {

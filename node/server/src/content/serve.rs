@@ -6,9 +6,9 @@ use starling_api::{ApiError, codes};
 use starling_content::CHUNK;
 use starling_core::peer::content::ContentRequest;
 use starling_net::CallReply;
-use starling_wire::{Digest, JobId, codec};
+use starling_wire::{Digest, JobId, NodeId, codec};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{Contents, Label};
 
@@ -16,6 +16,8 @@ use super::{Contents, Label};
 const PIECE: usize = 256 * 1024;
 /// Maximum time for the caller to accept one piece.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time for the caller to confirm a response. Other uploads may wait for a caller that has died.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of chunks read ahead of sending.
 const READ_AHEAD: usize = 2;
 /// Maximum number of chunks per request.
@@ -27,11 +29,21 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Contents {
     /// Serves a request from another node.
-    pub(crate) async fn answer(&self, request: ContentRequest, mut reply: CallReply) {
+    pub(crate) async fn answer(
+        &self,
+        caller: NodeId,
+        request: ContentRequest,
+        mut reply: CallReply,
+    ) {
         let sent = match request {
             ContentRequest::List(name) => self.send_list(name, &mut reply).await,
             ContentRequest::Chunks { hashes, skip, most } => {
-                self.send_chunks(&hashes, skip, most, &mut reply).await
+                return self
+                    .serve_chunks(caller, &hashes, (skip, most), reply)
+                    .await;
+            }
+            ContentRequest::Download(name) => {
+                return self.shared.downloads.serve(name, caller, reply).await;
             }
             ContentRequest::Hold(job) => {
                 let answer = codec::encode(&self.have_files(job).await);
@@ -63,15 +75,39 @@ impl Contents {
         self.send(&bytes.unwrap_or_default(), reply).await
     }
 
+    /// Sends as much of the requested data as the upload budget allows, and measures the delay of its delivery.
+    async fn serve_chunks(
+        &self,
+        caller: NodeId,
+        hashes: &[Digest],
+        (skip, most): (u32, u32),
+        mut reply: CallReply,
+    ) {
+        let grant = tokio::select! {
+            grant = self.shared.budget.acquire(caller, most) => grant,
+            () = reply.caller_gone() => return,
+        };
+        let sent = self.send_chunks(hashes, skip, grant.bytes(), &mut reply);
+        if let Some(sent) = sent.await {
+            let start = Instant::now();
+            match timeout(CONFIRM_TIMEOUT, reply.finish_and_wait()).await {
+                Ok(Ok(())) if sent > 0 => grant.delivered(sent, start.elapsed()),
+                Ok(_) => {}
+                Err(_) => grant.expired(),
+            }
+        }
+    }
+
+    /// Returns the number of bytes sent.
     async fn send_chunks(
         &self,
         hashes: &[Digest],
         skip: u32,
         most: u32,
         reply: &mut CallReply,
-    ) -> Option<()> {
+    ) -> Option<u32> {
         let _turn = self.shared.served.acquire().await;
-        let (skip, most) = (skip as usize, (most as usize).min(MAX_BYTES));
+        let most = (most as usize).min(MAX_BYTES);
         // Read and verify chunks while earlier ones are being sent.
         let (read, mut chunks) = mpsc::channel(READ_AHEAD);
         let store = self.store().clone();
@@ -81,12 +117,12 @@ impl Contents {
             .copied()
             .collect();
         tokio::task::spawn_blocking(move || {
-            let mut wanted = skip + most;
+            let (mut skip, mut left) = (skip, most);
             for hash in hashes {
-                match store.get(hash) {
-                    Ok(chunk) => {
-                        wanted = wanted.saturating_sub(chunk.len());
-                        if read.blocking_send(chunk).is_err() || wanted == 0 {
+                match store.get_part(hash, std::mem::take(&mut skip), left) {
+                    Ok(part) => {
+                        left -= part.len();
+                        if read.blocking_send(part).is_err() || left == 0 {
                             break;
                         }
                     }
@@ -100,14 +136,12 @@ impl Contents {
         });
         // A large request implies a fast link, so send whole chunks, which need no reassembly.
         let piece = (most / 4).clamp(PIECE, CHUNK);
-        let (mut skip, mut left) = (skip, most);
-        while let Some(chunk) = chunks.recv().await {
-            let part = chunk.get(std::mem::take(&mut skip).min(CHUNK)..)?;
-            let part = &part[..part.len().min(left)];
-            left -= part.len();
-            self.send_by(piece, part, reply).await?;
+        let mut sent = 0;
+        while let Some(part) = chunks.recv().await {
+            sent += part.len();
+            self.send_by(piece, &part, reply).await?;
         }
-        Some(())
+        u32::try_from(sent).ok()
     }
 
     async fn send(&self, bytes: &[u8], reply: &mut CallReply) -> Option<()> {
