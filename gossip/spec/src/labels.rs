@@ -1,4 +1,4 @@
-//! Labels by which nodes with a role find each other.
+//! Labels by which nodes announce a role or a condition.
 
 /// The label of nodes that send notifications.
 pub const NOTIFY: &str = "notify";
@@ -6,3 +6,12 @@ pub const NOTIFY: &str = "notify";
 pub const CONTAINER_NAMES: &str = "container-names";
 /// The label of a node that runs an ingress. Owners expect traffic reports from such nodes.
 pub const INGRESS: &str = "published-names";
+/// The label of a node whose kernel cannot enforce memory limits.
+pub const MEMORY_CGROUP: &str = "memory-cgroup";
+/// The remedy for a node with that label, for messages.
+pub const MEMORY_CGROUP_REMEDY: &str = "add `cgroup_enable=memory` to the kernel command line \
+    (/boot/firmware/cmdline.txt on Raspberry Pi OS) and reboot";
+/// The label of a node whose CPU is throttled, with the cause. The node does not learn from tasks that it runs meanwhile.
+pub const CPU_THROTTLED: &str = "cpu-throttled";
+/// The label of a node that has just booted and waits for its clock to be set.
+pub const CLOCK_SYNC: &str = "clock-sync";

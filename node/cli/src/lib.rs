@@ -27,6 +27,7 @@ mod images;
 mod inspect;
 mod interference;
 mod logs;
+mod node_conditions;
 mod node_page;
 pub mod nodes;
 mod offline;

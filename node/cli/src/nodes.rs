@@ -9,6 +9,7 @@ use starling_api::{Drain, NodeState, NodeView};
 
 use crate::connect::Connect;
 use crate::error::CliError;
+use crate::node_conditions::conditions;
 use crate::output::{self, Style, Tone};
 use crate::ps::silent;
 use crate::table::Rows;
@@ -75,7 +76,8 @@ pub(crate) async fn nodes(args: NodesArgs) -> Result<ExitCode, CliError> {
         if let Some(text) = guarantee(&nodes.items) {
             output::line(&text)?;
         }
-        for text in nodes.items.iter().filter_map(clock_off) {
+        let clocks = nodes.items.iter().filter_map(clock_off);
+        for text in clocks.chain(nodes.items.iter().flat_map(conditions)) {
             output::line(&text)?;
         }
         silent(&nodes.silent);

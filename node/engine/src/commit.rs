@@ -30,6 +30,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_AFTER: usize = 32 << 20;
 /// Maximum size of the waiting rows, in bytes.
 const MAX_ROWS: usize = 256 << 20;
+/// The lowest limit of the waiting rows on a machine with little memory, in bytes.
+const MIN_ROW_LIMIT: usize = 32 << 20;
 /// Approximate memory overhead of a row or an effect, in bytes.
 const OVERHEAD: usize = 64;
 
@@ -90,9 +92,20 @@ pub struct GroupCommit {
     refusals: u32,
     /// The reason why the disk counts as failing.
     failing: Option<String>,
+    /// Maximum size of the pending rows in bytes, if it is below [`MAX_ROWS`].
+    row_limit: Option<usize>,
 }
 
 impl GroupCommit {
+    /// Limits the pending rows to an eighth of a machine's `memory`, between 32 and 256 MiB.
+    pub fn for_memory(memory: u64) -> Self {
+        let share = usize::try_from(memory / 8).unwrap_or(MAX_ROWS);
+        Self {
+            row_limit: Some(share.clamp(MIN_ROW_LIMIT, MAX_ROWS)),
+            ..Self::default()
+        }
+    }
+
     /// Queues saves, and the effects to carry out once they are durable.
     pub fn save(&mut self, now: Time, saves: Vec<Save>, after: Vec<Effect>) -> Settled {
         for save in saves {
@@ -225,7 +238,7 @@ impl GroupCommit {
     /// Whether the pending rows exceed their limit. None of them can be dropped, so the node must exit.
     pub fn is_overfull(&self) -> bool {
         let writing = self.writing.as_ref().map_or(0, |writing| writing.bytes);
-        self.waiting.bytes + writing > MAX_ROWS
+        self.waiting.bytes + writing > self.row_limit.unwrap_or(MAX_ROWS)
     }
 }
 

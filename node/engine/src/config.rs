@@ -6,6 +6,7 @@ use std::time::Duration;
 use starling_gossip::{GossipConfig, Seed};
 use starling_placement::{Classes, Policy};
 use starling_wire::NodeStatic;
+use starling_wire::job::MAX_COUNT;
 
 /// An engine's settings.
 #[derive(Clone, Debug)]
@@ -60,6 +61,24 @@ pub struct Config {
     pub policy: Policy,
     /// Fixed class profiles. If `None`, the node learns them from measurements.
     pub classes: Option<Arc<dyn Classes>>,
+}
+
+/// Approximate memory per unit of `max_tasks` in bytes: one unfinished task, and one finished or replicated task.
+const TASK_BYTES: u64 = 800;
+
+impl Config {
+    /// The default settings, with a task limit that fits into a quarter of a machine's `memory`. The largest valid job
+    /// always fits.
+    pub fn for_memory(memory: u64) -> Self {
+        let default = Self::default();
+        let tasks = (memory / 4 / TASK_BYTES).max(MAX_COUNT.into());
+        Self {
+            max_tasks: usize::try_from(tasks)
+                .unwrap_or(usize::MAX)
+                .min(default.max_tasks),
+            ..default
+        }
+    }
 }
 
 impl Default for Config {

@@ -192,7 +192,7 @@ impl Engine {
             }
             Input::Sample(sample) => {
                 self.gossip.set_clock(now, sample.clock_ahead);
-                self.host.sample(sample, now);
+                self.host.sample(sample, self.is_throttled(), now);
                 self.host.estimate_io(&self.knowledge.learned);
                 let (_, host, mut ctx) = self.split(now, fx);
                 host.check_slowdowns(&mut ctx);

@@ -451,8 +451,11 @@ impl Host {
         self.scheduler.stealing_offers()
     }
 
-    pub(crate) fn sample(&mut self, sample: HostSample, now: Time) {
+    pub(crate) fn sample(&mut self, sample: HostSample, is_throttled: bool, now: Time) {
         self.monitor.sample(sample, self.held.running(), now);
+        if is_throttled {
+            self.monitor.note_throttled(now);
+        }
     }
 
     pub(crate) fn estimate_io(&mut self, learned: &Learned) {

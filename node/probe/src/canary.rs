@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use rustix::process::setpriority_process;
-use rustix::thread::gettid;
+use rustix::thread::{CpuSet, gettid, sched_setaffinity};
 use serde::{Deserialize, Serialize};
 use starling_placement::Pressure;
 
@@ -215,6 +215,17 @@ impl Canary {
     pub fn humble() {
         // On failure the thread keeps its normal priority.
         let _ = setpriority_process(Some(gettid()), NICE);
+    }
+
+    /// Restricts the calling thread to `cpus`, unless the list is empty. On a machine with big and little cores, a move
+    /// to a little one would otherwise look like contention.
+    pub fn pin_to(cpus: &[usize]) {
+        let mut set = CpuSet::new();
+        for cpu in cpus.iter().filter(|cpu| **cpu < CpuSet::MAX_CPU) {
+            set.set(*cpu);
+        }
+        // This fails if the process may use none of them, and the thread then keeps its CPUs.
+        let _ = sched_setaffinity(None, &set);
     }
 
     /// Runs one burst. Returns the minimum of this reading and the previous one, so that a single slow burst is not

@@ -6,6 +6,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Board;
+
 /// The parts of a machine on which the speed of the kernels depends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hardware {
@@ -19,15 +21,15 @@ pub struct Hardware {
     pub cache_kib: u64,
 }
 
-/// The sysfs directory that describes the first CPU's caches.
-const CACHES: &str = "/sys/devices/system/cpu/cpu0/cache";
-
 impl Hardware {
     /// Detects this machine's hardware.
     pub fn here() -> Self {
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let kib = field(&meminfo, "MemTotal").and_then(|text| number(&text));
+        // The first CPU of a board is usually a little one.
+        let big = Board::detect(Path::new("/")).and_then(|board| board.big_cpus().pop());
+        let caches = format!("/sys/devices/system/cpu/cpu{}/cache", big.unwrap_or(0));
         Self {
             cpu: ["model name", "Model", "cpu model"]
                 .iter()
@@ -35,7 +37,7 @@ impl Hardware {
                 .unwrap_or_default(),
             cores: std::thread::available_parallelism().map_or(1, NonZero::get),
             memory_mib: kib.unwrap_or(0) / 1024 / 64 * 64,
-            cache_kib: last_cache(Path::new(CACHES)),
+            cache_kib: last_cache(Path::new(&caches)),
         }
     }
 }

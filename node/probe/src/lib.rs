@@ -4,6 +4,7 @@
 //!
 //! This crate runs on real machines and reads real clocks. It makes no scheduling decisions.
 
+mod board;
 mod calibration;
 pub mod canary;
 mod clock;
@@ -15,6 +16,7 @@ pub mod press;
 use std::io;
 use std::path::PathBuf;
 
+pub use board::Board;
 pub use calibration::{Calibration, Rates};
 pub use clock::{cpu_of_thread, now};
 pub use hardware::{Hardware, on_battery};

@@ -1,6 +1,7 @@
 //! One machine's node: the engine, driven by the network, the executor, the disk and the clock.
 
 mod clones;
+pub mod conditions;
 mod decisions;
 pub mod driver;
 pub(crate) mod http_get;

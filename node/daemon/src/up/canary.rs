@@ -15,13 +15,22 @@ const PROBE_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration:
 const START_DELAY: Duration = Duration::from_secs(2);
 
 /// Starts the thread, which runs until the process exits. `budget` is its maximum share of one core; 0 starts nothing.
-/// The calibration of the idle machine is stored in `file`.
-pub(super) fn start(felt: Arc<SharedPressure>, file: PathBuf, budget: f64) -> std::io::Result<()> {
+/// The calibration of the idle machine is stored in `file`. The probe runs on `cpus`, or on any CPU if that is empty.
+pub(super) fn start(
+    felt: Arc<SharedPressure>,
+    file: PathBuf,
+    budget: f64,
+    cpus: Vec<usize>,
+) -> std::io::Result<()> {
     if budget <= 0.0 {
         return Ok(());
     }
     let thread = std::thread::Builder::new().name("canary".to_owned());
-    thread.spawn(move || watch(&felt, &file, budget)).map(drop)
+    let run = move || {
+        Canary::pin_to(&cpus);
+        watch(&felt, &file, budget);
+    };
+    thread.spawn(run).map(drop)
 }
 
 fn watch(felt: &SharedPressure, file: &Path, budget: f64) {

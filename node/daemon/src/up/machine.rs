@@ -18,6 +18,8 @@ use starling_http::{HttpConfig, Listeners};
 use starling_ingress::IngressListeners;
 use starling_net::{ClusterSecret, IncomingCall, Net, NetConfig, NetEvent};
 use starling_placement::Capability;
+use starling_probe::Board;
+use starling_server::node::conditions::Conditions;
 use starling_server::node::pressure::SharedPressure;
 use starling_server::node::sensors::Sensors;
 use starling_server::node::task_rules::{TaskRules, TaskSettings};
@@ -90,7 +92,14 @@ impl Machine {
         let (executor, held, exec_events) = opened.map_err(failed)?;
         let mut sensor = Sensor::new(data.path(), executor.runner_pid());
         sensor.follow(executor.task_pids());
-        let host = sensor.facts();
+        let root = resources::system_root();
+        let board = Board::detect(&root);
+        sensor.weigh_cpus(board.as_ref().map(Board::cpu_speeds).unwrap_or_default());
+        let mut host = sensor.facts();
+        if let Some(board) = &board {
+            // Different boards have the same cores.
+            host.cpu_model = format!("{} {}", board.model(), host.cpu_model);
+        }
         let capacity = sensor.sense().cpu_total_millis;
         let mut fixed = facts::node_static(args, &host, capacity, network.net.listen_addrs());
         fixed.set_containers(executor.container_engine());
@@ -111,12 +120,14 @@ impl Machine {
             Arc::clone(&felt),
             data.path().join("probe.json"),
             args.probe_budget / 100.0,
+            board.as_ref().map(Board::big_cpus).unwrap_or_default(),
         );
         if let Err(error) = canary {
             tracing::warn!(%error, "cannot start the contention probe; using only the sensors");
         }
         let clock = Clock::start(data.path());
-        let sensors = Sensors::start(sensor, Arc::clone(&felt), clock);
+        let sensors = Sensors::start(sensor, Conditions::new(&root), Arc::clone(&felt), clock);
+        sensors.update_labels(&mut fixed.labels);
         Ok(Self {
             listeners,
             doors,

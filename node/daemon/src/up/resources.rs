@@ -32,9 +32,13 @@ pub(super) enum PublishError {
     Total,
 }
 
+/// The directory that contains `dev`, `proc` and `sys`.
+pub(super) fn system_root() -> PathBuf {
+    std::env::var_os(TEST_ROOT).map_or_else(|| "/".into(), PathBuf::from)
+}
+
 pub(super) fn find(args: &UpArgs) -> Result<Devices, CliError> {
-    let root = std::env::var_os(TEST_ROOT).map_or_else(|| "/".into(), PathBuf::from);
-    Devices::new(&args.resources, &root)
+    Devices::new(&args.resources, &system_root())
         .map_err(|error| CliError::Usage(format!("--resource: {error}")))
 }
 

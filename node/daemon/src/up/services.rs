@@ -63,6 +63,7 @@ pub(super) async fn run(
     let (engine, first) = restore(args, &mut admission, &mut machine, &store, &mut saved).await?;
     let mut running: BTreeSet<(TaskId, Epoch)> =
         saved.held.iter().map(|h| (h.task, h.epoch)).collect();
+    let memory = machine.fixed.capacity.memory;
     let Machine {
         listeners,
         doors,
@@ -89,7 +90,7 @@ pub(super) async fn run(
         events: log.clone(),
         clock,
     });
-    let (journal, stored) = Journal::new(store);
+    let (journal, stored) = Journal::new(store, memory);
     let (join, joining) = watch::channel(JoinState::default());
     let (directory, for_processes, handover, watched) = services::begin(
         net.clone(),
@@ -222,7 +223,7 @@ async fn restore(
             classes: args.placement == Placement::Fit,
             ..Policy::default()
         },
-        ..Config::default()
+        ..Config::for_memory(machine.fixed.capacity.memory)
     };
     let mut seed = [0; 32];
     rand::TryRng::try_fill_bytes(&mut rand::rngs::SysRng, &mut seed).map_err(|_| {

@@ -7,6 +7,7 @@ mod addresses;
 mod admission;
 mod api;
 mod bad_input;
+mod boards;
 mod browser;
 mod chaos;
 mod classes;

@@ -2,8 +2,8 @@
 //! update the estimates that placement uses.
 
 use starling_placement::{CellEstimate, ClassId, Column, Excess, Learned, RESOURCES};
-use starling_wire::Time;
 use starling_wire::observation::{column_name, column_of};
+use starling_wire::{Time, labels};
 
 use super::Engine;
 use crate::effect::Effects;
@@ -36,10 +36,11 @@ impl Engine {
     pub(super) fn learn(&mut self, now: Time, fx: &mut Effects) {
         for measured in self.host.take_measurements() {
             let class = &*measured.class;
-            if class.is_empty() {
+            if class.is_empty() || self.is_throttled() {
                 continue;
             }
             match measured.what {
+                Measured::Ran(_, met) if met.was_throttled => {}
                 Measured::Ran(seconds, met) if seconds > 0.0 && seconds.is_finite() => {
                     self.learn_run(class, seconds, &met, now);
                 }
@@ -79,6 +80,12 @@ impl Engine {
             let (_, host, mut ctx) = self.split(now, fx);
             host.check_slowdowns(&mut ctx);
         }
+    }
+
+    /// Whether this machine's CPU is throttled. Its measurements would misrepresent other machines of its platform.
+    pub(super) fn is_throttled(&self) -> bool {
+        let own = &self.gossip.my_fixed().labels;
+        own.contains_key(labels::CPU_THROTTLED)
     }
 
     /// The cells whose age is due to be recomputed, so that estimates without new measurements decay. Classes are

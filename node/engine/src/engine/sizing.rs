@@ -65,11 +65,9 @@ impl Engine {
 
     /// Publishes the sizes that were measured for classes.
     pub(super) fn learn_sizes(&mut self, now: Time) {
-        let measured = self
-            .host
-            .take_size_measurements()
-            .into_iter()
-            .chain(self.owner.take_size_measurements());
+        let mut local = self.host.take_size_measurements();
+        local.retain(|_| !self.is_throttled());
+        let measured = local.into_iter().chain(self.owner.take_size_measurements());
         for (class, column, value) in measured.filter(|(.., value)| value.is_finite()) {
             self.gossip
                 .measured(now, &class, &column.name(&self.gossip), value);

@@ -141,6 +141,18 @@ impl Hierarchies {
     }
 }
 
+/// Whether the kernel's memory controller is disabled, as on Raspberry Pi OS. `root` contains `proc` and `sys`.
+pub fn lacks_memory_cgroup(root: &Path) -> bool {
+    let read = |file| fs::read_to_string(root.join(file));
+    // The columns are name, hierarchy, number of groups and enabled. Newer kernels list only version 1 controllers.
+    let listed = read("proc/cgroups").unwrap_or_default();
+    if let Some(row) = listed.lines().find(|row| row.starts_with("memory\t")) {
+        return row.ends_with("\t0");
+    }
+    read("sys/fs/cgroup/cgroup.controllers")
+        .is_ok_and(|names| !names.split_whitespace().any(|name| name == "memory"))
+}
+
 fn parse_mount(line: &str, groups: &str) -> Option<Hierarchy> {
     let (front, back) = line.split_once(" - ")?;
     let mut front = front.split(' ').skip(3);
@@ -222,6 +234,23 @@ mod tests {
             [dir.path().join("unified").as_path()]
         );
         assert_eq!((found.v1("pids"), found.all().len()), (None, 3));
+    }
+
+    #[test]
+    fn a_disabled_memory_controller_is_detected() {
+        let root = tempfile::tempdir().unwrap();
+        let lacks_with = |file: &str, text: &str| {
+            let path = root.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+            lacks_memory_cgroup(root.path())
+        };
+        assert!(!lacks_with("proc/cgroups", "cpu\t0\t90\t1\n"));
+        let controllers = "sys/fs/cgroup/cgroup.controllers";
+        assert!(!lacks_with(controllers, "cpu io memory pids\n"));
+        assert!(lacks_with(controllers, "cpu io pids\n"));
+        assert!(!lacks_with("proc/cgroups", "memory\t4\t90\t1\n"));
+        assert!(lacks_with("proc/cgroups", "memory\t0\t90\t0\n"));
     }
 
     #[test]

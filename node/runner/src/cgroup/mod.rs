@@ -21,8 +21,8 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 pub use hierarchy::GROUP_PREFIX;
-pub use hierarchy::Hierarchies;
 use hierarchy::Hierarchy;
+pub use hierarchy::{Hierarchies, lacks_memory_cgroup};
 pub use systemd::has_systemd;
 pub(crate) use systemd::{in_scope, is_replaceable};
 
@@ -211,7 +211,11 @@ impl Limiter {
             if let Err(why) = done
                 && limits.memory.is_some()
             {
-                warnings.push(format!("no memory limits on this host: {why}; {REMEDY}"));
+                let remedy = match lacks_memory_cgroup(Path::new("/")) {
+                    true => starling_wire::labels::MEMORY_CGROUP_REMEDY,
+                    false => REMEDY,
+                };
+                warnings.push(format!("no memory limits on this host: {why}; {remedy}"));
             }
         }
         if let Some(pids) = limits.pids {

@@ -12,13 +12,14 @@ mod position;
 mod pressure;
 mod tasks;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use starling_placement::resources::Pressure;
 use sysinfo::{CpuRefreshKind, MemoryRefreshKind, RefreshKind, System};
 
+pub use crate::cgroup::lacks_memory_cgroup;
 use crate::client::RunnerPid;
 use crate::clock;
 use crate::procfs::Tree;
@@ -67,7 +68,7 @@ pub struct HostFacts {
     pub arch: String,
     /// The operating system, for example `linux`.
     pub os: String,
-    /// The CPU model name; empty if unknown.
+    /// The CPU model name, or the names of its types of cores joined by `+`; empty if unknown.
     pub cpu_model: String,
     /// The cores available to tasks, rounded down but at least one.
     pub cores: u32,
@@ -88,6 +89,8 @@ pub struct Sensor {
     /// `None` on a system that sysinfo does not support.
     system: Option<System>,
     limits: Limits,
+    /// The speed of each CPU by number, in thousandths of the fastest. Empty if all are alike.
+    speeds: BTreeMap<usize, u32>,
     own: OwnCpu,
     stalls: Stalls,
     contention: Contention,
@@ -117,6 +120,7 @@ impl Sensor {
             contention: Contention::default(),
             tasks: Tasks::default(),
             limits,
+            speeds: BTreeMap::new(),
             network: Network::new(),
             taken: clock::now(),
             last: HostSample::default(),
@@ -126,6 +130,12 @@ impl Sensor {
     /// Measures each of these tasks as well, see `Executors::task_pids`.
     pub fn follow(&mut self, tasks: impl IntoIterator<Item = TaskPids>) {
         self.pids.extend(tasks);
+    }
+
+    /// Weights the capacity and usage of each CPU by its speed, in thousandths of the fastest. `speeds` is indexed by
+    /// CPU number.
+    pub fn weigh_cpus(&mut self, speeds: BTreeMap<usize, u32>) {
+        self.speeds = speeds;
     }
 
     /// The CPU time of the tasks that ran at the last measurement.
@@ -149,7 +159,11 @@ impl Sensor {
         if let Some(system) = &mut self.system {
             system.refresh_specifics(refreshed());
         }
-        let cpu_total = self.limits.cpu_millis();
+        let weighted: u32 = self.own_cpus().map(|(_, speed)| speed).sum();
+        let cpu_total = match self.speeds.is_empty() {
+            true => self.limits.cpu_millis(),
+            false => self.limits.cpu_millis().min(weighted.max(1)),
+        };
         let cpu_used = self.cpu_used(cpu_total, elapsed);
         let (memory_total, memory_available) = self.memory();
         let (disk_total, disk_free) = self.disk();
@@ -175,11 +189,13 @@ impl Sensor {
 
     /// The static properties of the host.
     pub fn facts(&self) -> HostFacts {
-        let model = self.cpus().first().map(|cpu| cpu.brand().trim().to_owned());
+        // Only ARM machines mix types of cores under different names.
+        let is_arm = cfg!(any(target_arch = "aarch64", target_arch = "arm"));
+        let named = self.cpus().iter().take(if is_arm { usize::MAX } else { 1 });
         HostFacts {
             arch: std::env::consts::ARCH.to_owned(),
             os: std::env::consts::OS.to_owned(),
-            cpu_model: model.unwrap_or_default(),
+            cpu_model: core_types(named.map(sysinfo::Cpu::brand)),
             cores: (self.limits.cpu_millis() / 1000).max(1),
             memory: self.memory().0,
             disk: self.disk().0,
@@ -196,20 +212,25 @@ impl Sensor {
         if let Some(used) = self.limits.group_cpu_millis(elapsed) {
             return used.min(total);
         }
-        let number = |cpu: &sysinfo::Cpu| cpu.name().strip_prefix("cpu")?.parse().ok();
-        let is_own =
-            |cpu: &&sysinfo::Cpu| number(cpu).is_none_or(|number| self.limits.has_cpu(number));
-        let own: Vec<f32> = self
-            .cpus()
-            .iter()
-            .filter(is_own)
-            .map(sysinfo::Cpu::usage)
-            .collect();
-        let usage: f32 = own.iter().sum();
-        let machine = own.len().max(1) as f32 * 1000.0;
+        let (usage, machine) = self
+            .own_cpus()
+            .fold((0.0, 0), |(usage, machine), (cpu, speed)| {
+                (usage + cpu.usage() / 100.0 * speed as f32, machine + speed)
+            });
         // Scale the usage of these CPUs to the capacity that this process may use.
-        let scale = (total as f32 / machine).min(1.0);
-        ((usage * 10.0 * scale).max(0.0) as u32).min(total)
+        let scale = (total as f32 / machine.max(1) as f32).min(1.0);
+        ((usage * scale).max(0.0) as u32).min(total)
+    }
+
+    /// The CPUs in this process's CPU set, each with its capacity in millicores.
+    fn own_cpus(&self) -> impl Iterator<Item = (&sysinfo::Cpu, u32)> {
+        self.cpus().iter().filter_map(|cpu| {
+            let number = cpu.name().strip_prefix("cpu");
+            let number: Option<usize> = number.and_then(|number| number.parse().ok());
+            let speed = number.and_then(|number| self.speeds.get(&number));
+            let is_own = number.is_none_or(|number| self.limits.has_cpu(number));
+            is_own.then(|| (cpu, speed.copied().unwrap_or(1_000)))
+        })
     }
 
     /// The PIDs of the runner and all task processes, and the PIDs of each task.
@@ -271,6 +292,12 @@ impl Sensor {
     }
 }
 
+/// The distinct names of cores, for example `Cortex-A55+Cortex-A76`.
+fn core_types<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let names: BTreeSet<&str> = names.map(str::trim).collect();
+    Vec::from_iter(names).join("+")
+}
+
 fn refreshed() -> RefreshKind {
     RefreshKind::nothing()
         .with_cpu(CpuRefreshKind::nothing().with_usage())
@@ -293,6 +320,13 @@ mod tests {
             (share(0, 0), share(1, 2), share(9, 3), share(u64::MAX, 1)),
             (0, 127, 255, 255)
         );
+    }
+
+    #[test]
+    fn each_type_of_core_is_named_once() {
+        let names = ["Cortex-A55", "Cortex-A55", "Cortex-A76"];
+        assert_eq!(core_types(names.into_iter()), "Cortex-A55+Cortex-A76");
+        assert_eq!(core_types([" AMD EPYC "].into_iter()), "AMD EPYC");
     }
 
     #[test]

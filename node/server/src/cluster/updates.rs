@@ -34,6 +34,7 @@ impl NodeService {
             warnings.extend(starling_core::convert::presence::offline_warning(
                 engine, &job.spec,
             ));
+            warnings.extend(warn::unenforced_memory_limit(engine, &job.spec));
             Some((job.wanted(), warnings))
         };
         let (tasks, warnings) = self

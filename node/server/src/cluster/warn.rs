@@ -1,6 +1,13 @@
-//! Warnings for a submitted job that is less durable or available than the user may expect.
+//! Warnings for a submitted job that is less durable, available or isolated than the user may expect.
 
+use starling_engine::Engine;
+use starling_placement::{ClassId, Need, NodeFacts, could_ever};
+use starling_spec::labels::{MEMORY_CGROUP, MEMORY_CGROUP_REMEDY};
+use starling_wire::JobSpec;
 use starling_wire::job::Partition;
+
+/// Maximum number of nodes named in a warning.
+const MAX_NAMES: usize = 3;
 
 /// The warnings for a job with `owners` owners, of which `copies` have stored it.
 pub(super) fn warnings(policy: Partition, owners: usize, copies: u32) -> Vec<String> {
@@ -24,6 +31,39 @@ pub(super) fn warnings(policy: Partition, owners: usize, copies: u32) -> Vec<Str
         ));
     }
     warnings
+}
+
+/// The warning for a job with a memory limit that could run on nodes that cannot enforce it.
+pub(super) fn unenforced_memory_limit(engine: &Engine, spec: &JobSpec) -> Option<String> {
+    // A virtual machine cannot use more memory than it was given.
+    spec.memory_limit.filter(|_| spec.vm.is_none())?;
+    let need = Need {
+        resources: spec.need,
+        constraints: &spec.constraints,
+        class: ClassId::default(),
+        max_slowdown: f64::INFINITY,
+    };
+    let members = engine.gossip().members();
+    let live = members.filter(|member| member.state.is_live());
+    let affected = live.filter_map(|member| member.fixed).filter(|fixed| {
+        let facts = NodeFacts {
+            capacity: fixed.capacity,
+            labels: &fixed.labels,
+            platform: &fixed.platform,
+        };
+        fixed.labels.contains_key(MEMORY_CGROUP) && could_ever(&need, &facts).is_ok()
+    });
+    let mut names: Vec<&str> = affected.map(|fixed| fixed.name.as_str()).collect();
+    names.sort_unstable();
+    if names.len() > MAX_NAMES {
+        names.splice(MAX_NAMES.., ["and others"]);
+    }
+    (!names.is_empty()).then(|| {
+        format!(
+            "the memory limit is not enforced on {}, where the memory cgroup is disabled; {MEMORY_CGROUP_REMEDY}",
+            names.join(", ")
+        )
+    })
 }
 
 #[cfg(test)]

@@ -188,7 +188,7 @@ impl Driver {
             Some(sample) = self.parts.sensors.next() => {
                 sample.into_iter().for_each(|input| self.feed(input, fx));
                 self.parts.sensors.follow(&self.parts.engine);
-                self.announce_resizing(fx);
+                self.update_labels(fx);
                 self.warn_of_clones();
             }
             ended = self.parts.storage.next() => {
@@ -256,11 +256,15 @@ impl Driver {
         }
     }
 
-    /// Adds the capability once a runner of an earlier version has been replaced.
-    fn announce_resizing(&mut self, fx: &mut Effects) {
+    /// Publishes the machine's conditions, and the resizing capability once an older runner has been replaced.
+    fn update_labels(&mut self, fx: &mut Effects) {
+        let mut has_changed = self.parts.sensors.update_labels(&mut self.fixed.labels);
         let Capability { label, value, .. } = Capability::RESIZING;
         if !self.fixed.labels.contains_key(label) && self.parts.executor.can_resize() {
             self.fixed.labels.insert(label.to_owned(), value.to_owned());
+            has_changed = true;
+        }
+        if has_changed {
             self.feed(Input::Fixed(self.fixed.clone()), fx);
         }
     }

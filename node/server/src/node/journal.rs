@@ -20,12 +20,13 @@ pub struct Journal {
 }
 
 impl Journal {
-    pub fn new(store: Store) -> (Self, mpsc::UnboundedReceiver<Stored>) {
+    /// `memory` is the machine's memory in bytes, which bounds the unsaved changes.
+    pub fn new(store: Store, memory: u64) -> (Self, mpsc::UnboundedReceiver<Stored>) {
         // Only one transaction is in flight, so the channel holds at most one result.
         let (done, receiver) = mpsc::unbounded_channel();
         let journal = Self {
             store,
-            commit: GroupCommit::default(),
+            commit: GroupCommit::for_memory(memory),
             done,
         };
         (journal, receiver)

@@ -1,5 +1,6 @@
 //! The thread that reads the sensors, and its connection to the driver.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use starling_core::clock::Clock;
@@ -8,6 +9,7 @@ use starling_engine::{CpuTime, Engine, HostSample, Input};
 use starling_exec::sense::{Sensor, SizedJobs};
 use tokio::sync::{mpsc, watch};
 
+use super::conditions::{self, ConditionLabels, Conditions};
 use super::pressure::SharedPressure;
 
 /// CPU use, in millicores, above which the machine counts as busy.
@@ -17,24 +19,41 @@ const BUSY_MILLICORES: u32 = 200;
 pub struct Sensors {
     samples: mpsc::Receiver<Vec<Input>>,
     sized: watch::Sender<SizedJobs>,
+    labels: watch::Receiver<ConditionLabels>,
 }
 
 impl Sensors {
     /// Starts the thread.
-    pub fn start(mut sensor: Sensor, pressure: Arc<SharedPressure>, clock: Clock) -> Self {
+    pub fn start(
+        mut sensor: Sensor,
+        mut conditions: Conditions,
+        pressure: Arc<SharedPressure>,
+        clock: Clock,
+    ) -> Self {
         let (sender, samples) = mpsc::channel(1);
         let (sized, wanted) = watch::channel(SizedJobs::new());
+        let (latest, labels) = watch::channel(conditions.read(clock.now()));
         std::thread::spawn(move || {
             loop {
                 let sized = wanted.borrow().clone();
                 let sample = read(&mut sensor, &sized, &pressure, clock);
+                latest.send_replace(conditions.read(clock.now()));
                 if sender.blocking_send(sample).is_err() {
                     return;
                 }
                 std::thread::sleep(MEASUREMENT_INTERVAL);
             }
         });
-        Self { samples, sized }
+        Self {
+            samples,
+            sized,
+            labels,
+        }
+    }
+
+    /// Updates the labels that report conditions of the machine. Returns whether any has changed.
+    pub fn update_labels(&self, labels: &mut BTreeMap<String, String>) -> bool {
+        conditions::apply(*self.labels.borrow(), labels)
     }
 
     /// The inputs of the next sample. Cancel-safe.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use starling_engine::JobState;
+use starling_engine::{Config, GroupCommit, JobState, Save};
 use starling_placement::Resources;
 use starling_sim::sim::{Options, World};
 use starling_wire::jobs::JobMessage;
 use starling_wire::replicas::JobReplica;
-use starling_wire::{JobSpec, Message};
+use starling_wire::{JobSpec, Message, Time};
 
 use crate::common::{all_succeeded, finished};
 
@@ -101,4 +101,20 @@ fn the_maximum_term_is_ignored() {
     assert!(world.run_until(60 * SECOND, |w| finished(w, other, id)));
     let job = world.job(other, id).unwrap();
     assert!(job.state == JobState::Finished && all_succeeded(job));
+}
+
+#[test]
+fn limits_scale_with_memory() {
+    let tasks = [0, 1 << 30, u64::MAX].map(|memory| Config::for_memory(memory).max_tasks);
+    assert_eq!(tasks, [100_000, 335_544, 1_000_000]);
+    for (memory, is_overfull) in [(256 << 20, true), (1 << 30, false)] {
+        let mut commit = GroupCommit::for_memory(memory);
+        let large = Save {
+            key: b"large".to_vec(),
+            value: Some(vec![0; 40 << 20]),
+            lazy: false,
+        };
+        let _ = commit.save(Time::ZERO, vec![large], Vec::new());
+        assert_eq!(commit.is_overfull(), is_overfull);
+    }
 }

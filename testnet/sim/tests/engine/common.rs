@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_engine::{Job, JobState};
+use starling_engine::{Input, Job, JobState};
 use starling_sim::sim::{Options, World};
 use starling_wire::{JobId, NodeId};
 
@@ -38,4 +38,14 @@ pub(crate) fn with_containers(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
     assert!(world.run_until(Duration::from_secs(10), World::is_formed));
     let nodes = world.nodes();
     (world, nodes)
+}
+
+/// Adds or removes a label by which a node reports a condition.
+pub(crate) fn set_label(world: &mut World, node: NodeId, key: &str, is_set: bool) {
+    let mut fixed = world.engine(node).unwrap().gossip().my_fixed().clone();
+    match is_set {
+        true => fixed.labels.insert(key.to_owned(), "yes".to_owned()),
+        false => fixed.labels.remove(key),
+    };
+    world.input(node, Input::Fixed(fixed));
 }

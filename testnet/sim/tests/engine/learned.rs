@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{all_succeeded, finished, starts};
+use crate::common::{all_succeeded, finished, set_label, starts};
 use rand::SeedableRng;
 use rand_chacha::ChaCha12Rng;
 use starling_engine::{Config, Effects, Engine, HostSample, Input, Saved};
@@ -13,7 +13,7 @@ use starling_sim::sim::{Options, SimSigner, World};
 use starling_sim::truth::Truth;
 use starling_wire::gossip::GossipMessage;
 use starling_wire::observation::column_name;
-use starling_wire::{JobSpec, Message, NodeId, Observation, Outcome, SignedObservation};
+use starling_wire::{JobSpec, Message, NodeId, Observation, Outcome, SignedObservation, labels};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -306,4 +306,30 @@ fn false_observations_cannot_move_estimates_outside_the_honest_range() {
     let table = world.engine(nodes[0]).unwrap().gossip().observations();
     assert!(table.len() <= 1_024 + 4, "{}", table.len());
     assert!(seconds(&world, nodes[0], "encode", "slow").is_some());
+}
+
+#[test]
+fn a_run_that_was_partly_throttled_is_not_learned() {
+    let (mut world, nodes) = formed(1, 1);
+    let host = nodes[0];
+    let job = world.submit(host, spec("hot", "n0", 1, 10_000)).unwrap();
+    world.run_for(2 * SECOND);
+    set_label(&mut world, host, labels::CPU_THROTTLED, true);
+    world.run_for(SECOND);
+    world.input(
+        host,
+        Input::Sample(HostSample {
+            memory_available: 1 << 30,
+            disk_free: 1 << 30,
+            ..HostSample::default()
+        }),
+    );
+    world.run_for(SECOND);
+    set_label(&mut world, host, labels::CPU_THROTTLED, false);
+    assert!(world.run_until(60 * SECOND, |w| finished(w, host, job)));
+    world.run_for(120 * SECOND);
+    assert_eq!(seconds(&world, host, "hot", "slow"), None);
+    run(&mut world, host, spec("hot", "n0", 1, 10_000));
+    world.run_for(120 * SECOND);
+    assert!(seconds(&world, host, "hot", "slow").is_some());
 }

@@ -10,9 +10,10 @@ use starling_placement::Resources;
 use starling_sim::sim::{Options, World};
 use starling_wire::job::Partition;
 use starling_wire::schedule::Overlap;
-use starling_wire::{JobId, JobSpec, NodeId, Schedule};
+use starling_wire::{JobId, JobSpec, NodeId, Schedule, labels};
 
 use crate::acting_owner::acting_job;
+use crate::common::set_label;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -87,6 +88,22 @@ fn each_run_begins_at_its_time_and_is_a_job_of_its_own() {
     world.command(nodes[1], Command::Stop(Target::Job(job)));
     world.run_for(HOUR);
     assert_eq!(quarters(&world).len(), 96, "it was stopped");
+}
+
+#[test]
+fn runs_wait_while_most_clocks_are_not_synchronized() {
+    let (mut world, nodes) = formed(1, 3);
+    for node in &nodes {
+        set_label(&mut world, *node, labels::CLOCK_SYNC, true);
+    }
+    world.submit(nodes[0], every("* * * * *", 100)).unwrap();
+    world.run_for(2 * MINUTE);
+    set_label(&mut world, nodes[0], labels::CLOCK_SYNC, false);
+    world.run_for(2 * MINUTE);
+    assert!(runs(&world).is_empty());
+    set_label(&mut world, nodes[1], labels::CLOCK_SYNC, false);
+    world.run_for(5 * SECOND);
+    assert_eq!(runs(&world).len(), 1, "the latest run starts late");
 }
 
 #[test]

@@ -48,6 +48,8 @@ pub(crate) struct Conditions {
     pub(crate) alone: bool,
     /// The task's CPU measurements, if available.
     pub(crate) cpu: Option<CpuShare>,
+    /// Whether the machine's CPU was throttled for part of the time.
+    pub(crate) was_throttled: bool,
 }
 
 /// The start of a measured span.
@@ -86,6 +88,8 @@ pub(super) struct PressureHistory {
     /// A single task that started or exited while readings were settled: its class, whether it started, and the excess
     /// before.
     moved: Option<(String, bool, [u32; 4])>,
+    /// Time of the last reading at which the machine's CPU was throttled.
+    pub(super) throttled_at: Option<Time>,
 }
 
 impl PressureHistory {
@@ -191,6 +195,7 @@ impl PressureHistory {
             excess: std::array::from_fn(excess),
             alone: mean(sums.running, mark.sums.running) <= ALONE,
             cpu: cpu.since(mark.cpu).share(),
+            was_throttled: self.throttled_at.is_some_and(|at| at >= mark.at),
         }
     }
 }

@@ -228,7 +228,7 @@ mod tests {
         let met = Conditions {
             excess: [cpu, 0.0, 0.0, 0.0],
             alone: true,
-            cpu: None,
+            ..Conditions::default()
         };
         Some(Measured::Ran(seconds, met))
     }

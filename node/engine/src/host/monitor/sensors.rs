@@ -34,6 +34,11 @@ impl Monitor {
         self.sample = Some(sample);
     }
 
+    /// Records that the machine's CPU is throttled.
+    pub(in crate::host) const fn note_throttled(&mut self, now: Time) {
+        self.pressure.throttled_at = Some(now);
+    }
+
     /// Counts the CPU of an exited task as idle immediately, without waiting for the next reading.
     pub(super) fn release_cpu(&mut self, used: u32, tasks: u32) {
         if let Some(by_tasks) = &mut self.used_by_tasks {

@@ -289,6 +289,7 @@ mod tests {
                     memory_available,
                     ..HostSample::default()
                 },
+                false,
                 Time::ZERO,
             );
             host.rough_load(&capacity, 0)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use starling_placement::{Constraint, NodeFacts, Operator, could_ever};
 use starling_wire::jobs::JobMessage;
 use starling_wire::schedule::Overlap;
-use starling_wire::{JobId, JobSpec, NodeId, RunOf, Schedule, SpecError, Time};
+use starling_wire::{JobId, JobSpec, NodeId, NodeStatic, RunOf, Schedule, SpecError, Time, labels};
 
 use super::prerequisites::conditions_for_run;
 use super::runs::ActiveRun;
@@ -330,13 +330,28 @@ fn new_runs(job: JobId, spec: &JobSpec, planned: u64, times: &Times, ctx: &Ctx<'
     runs.collect()
 }
 
-/// The time according to the majority of the cluster's clocks. `None` while too few of them are known.
+/// The time according to the majority of the cluster's clocks. `None` while too few of them are known or set.
 pub(super) fn agreed_date(ctx: &Ctx<'_>) -> Option<Time> {
+    if are_most_clocks_unset(ctx) {
+        return None;
+    }
     let others = ctx.gossip.members().filter(|member| {
         let has_clock = member.fixed.is_some_and(knows_v4);
         member.node != ctx.me && member.linked && member.state.is_live() && has_clock
     });
     ctx.gossip.agreed_date(ctx.now, others.count())
+}
+
+/// Whether most live nodes wait for their clocks to be set, as after a power failure. This node's clock breaks a tie.
+fn are_most_clocks_unset(ctx: &Ctx<'_>) -> bool {
+    let live = ctx.gossip.members().filter(|member| member.state.is_live());
+    let others = live.filter(|member| member.node != ctx.me);
+    let vote = |fixed: &NodeStatic| match fixed.labels.contains_key(labels::CLOCK_SYNC) {
+        true => 1,
+        false => -1,
+    };
+    let others: i64 = others.filter_map(|member| member.fixed).map(vote).sum();
+    2 * others + 3 * vote(ctx.gossip.my_fixed()) > 0
 }
 
 const fn second(second: u64) -> Time {
