@@ -18,9 +18,10 @@ use crate::{
     Answer, Changed, ClassView, ClientError, ContentState, CopyVolume, Drain, Event, EventKind,
     ExecInput, ExecOutput, ExecRequest, FaultRequest, FaultView, FaultsRequest, FaultsView,
     ForgetClass, ForgetVolume, Health, ImageStatus, InterferenceView, JobDetail, JobRequest,
-    JobSummary, LogChunk, NodeRef, NodeView, PageView, PartitionView, RemovedVolume, ResidentsView,
-    ResultsView, ScaleRequest, ServiceView, Stopped, Streamed, Submitted, Target, TaskLog,
-    TaskRead, TokenView, TraefikView, Triggered, VolumeDetail, VolumeProgress, VolumeView, WhyView,
+    JobSummary, LinkView, LogChunk, NodeRef, NodeView, PageView, PartitionView, RemovedVolume,
+    ResidentsView, ResultsView, ScaleRequest, ServiceView, Stopped, Streamed, Submitted, Target,
+    TaskLog, TaskRead, TokenView, TraefikView, Triggered, VolumeDetail, VolumeProgress, VolumeView,
+    WhyView,
 };
 use transport::Link;
 
@@ -350,6 +351,11 @@ impl Client {
         self.get("/v1/nodes").await
     }
 
+    /// Lists the daemon's links to other nodes, and the nodes that it has failed to dial.
+    pub async fn links(&self) -> Result<Answer<LinkView>, ClientError> {
+        self.get("/v1/links").await
+    }
+
     /// Lists the tasks on each node with their measured usage.
     pub async fn residents(&self) -> Result<Answer<ResidentsView>, ClientError> {
         self.get("/v1/residents").await
@@ -436,7 +442,7 @@ impl Client {
     }
 
     /// Joins the daemon to the cluster that issued `token`. Unix socket only. The daemon responds before it has joined,
-    /// and is then briefly unavailable.
+    /// and is then briefly unavailable. If it already belongs to that cluster, it only dials the token's addresses.
     pub async fn join(&self, token: &str) -> Result<(), ClientError> {
         let token = TokenView {
             token: token.to_owned(),

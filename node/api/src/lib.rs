@@ -15,6 +15,7 @@ mod exec;
 mod fault;
 mod image;
 mod job;
+mod link;
 mod log;
 mod lookup;
 mod node;
@@ -52,6 +53,7 @@ pub use job::{
     HealthState, JobDetail, JobState, JobSummary, ProgressView, ScheduleView, SlowdownView,
     Stopped, Submitted, TaskState, TaskView,
 };
+pub use link::{LinkRoute, LinkView};
 pub use log::{LogChunk, LogStream, TaskLog, TaskRead};
 pub use lookup::{ambiguous, choose_node, resolve_node};
 pub use node::{

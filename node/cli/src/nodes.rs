@@ -4,8 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use serde::Serialize;
 use starling_api::text::clock_off;
-use starling_api::{Drain, NodeState, NodeView};
+use starling_api::{Answer, Drain, LinkRoute, LinkView, NodeState, NodeView};
 
 use crate::connect::Connect;
 use crate::error::CliError;
@@ -15,7 +16,7 @@ use crate::ps::silent;
 use crate::table::Rows;
 use crate::{units, values};
 
-/// List the cluster's nodes with state, load and free resources
+/// List the cluster's nodes with state, load, free resources and route
 #[derive(Args, Debug)]
 pub struct NodesArgs {
     /// Print JSON
@@ -67,18 +68,47 @@ pub struct TokenArgs {
     connect: Connect,
 }
 
+/// A node in the output of `nodes --json`.
+#[derive(Serialize)]
+struct LinkedNode<'a> {
+    #[serde(flatten)]
+    node: &'a NodeView,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    link: Option<&'a LinkView>,
+}
+
 pub(crate) async fn nodes(args: NodesArgs) -> Result<ExitCode, CliError> {
-    let nodes = args.connect.client()?.nodes().await?;
+    let client = args.connect.client()?;
+    let nodes = client.nodes().await?;
+    // A daemon of an earlier version does not list its links.
+    let links = client
+        .links()
+        .await
+        .map(|links| links.items)
+        .unwrap_or_default();
     if args.json {
-        output::json(&nodes)?;
+        let items = nodes.items.iter().map(|node| LinkedNode {
+            node,
+            link: link_to(node, &links),
+        });
+        output::json(&Answer {
+            items: items.collect(),
+            silent: nodes.silent,
+        })?;
     } else {
-        output::line(&nodes_table(&nodes.items, Style::of_stdout()))?;
+        output::line(&nodes_table(&nodes.items, &links, Style::of_stdout()))?;
         if let Some(text) = guarantee(&nodes.items) {
             output::line(&text)?;
         }
         let clocks = nodes.items.iter().filter_map(clock_off);
         for text in clocks.chain(nodes.items.iter().flat_map(conditions)) {
             output::line(&text)?;
+        }
+        for node in nodes.items.iter().filter(|it| it.state == NodeState::Alive) {
+            if let Some(error) = link_to(node, &links).and_then(|link| link.error.as_ref()) {
+                let text = format!("no route to {}: {error}", node.reference().label());
+                output::line(&output::plain(&text))?;
+            }
         }
         silent(&nodes.silent);
     }
@@ -136,7 +166,27 @@ fn print_drain(drain: &Drain, json: bool) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-pub(crate) fn nodes_table(nodes: &[NodeView], style: Style) -> String {
+fn link_to<'a>(node: &NodeView, links: &'a [LinkView]) -> Option<&'a LinkView> {
+    links.iter().find(|link| link.node.id == node.id)
+}
+
+fn route(link: &LinkView) -> String {
+    match (&link.via, link.route) {
+        (Some(relay), _) => format!("via {}", relay.label()),
+        (None, LinkRoute::Punched) => "punched".to_owned(),
+        (None, LinkRoute::NoRoute) => "no route".to_owned(),
+        (None, _) => "direct".to_owned(),
+    }
+}
+
+fn round_trip(millis: f64) -> String {
+    format!("{millis:.*}ms", usize::from(millis < 10.0))
+}
+
+pub(crate) fn nodes_table(nodes: &[NodeView], links: &[LinkView], style: Style) -> String {
+    let is_indirect =
+        |link: &LinkView| matches!(link.route, LinkRoute::Relayed | LinkRoute::Punched);
+    let shows_routes = links.iter().any(is_indirect);
     let mut rows = Rows::new(&[
         "NODE",
         "?ID",
@@ -151,6 +201,8 @@ pub(crate) fn nodes_table(nodes: &[NodeView], style: Style) -> String {
         "?>DISK FREE",
         ">PRESSURE",
         ">SEEN",
+        if shows_routes { "ROUTE" } else { "?ROUTE" },
+        "?>RTT",
     ]);
     for node in nodes {
         let state = match node.state {
@@ -160,6 +212,8 @@ pub(crate) fn nodes_table(nodes: &[NodeView], style: Style) -> String {
         };
         let (worst, pressure) = node.pressure.worst();
         let of = |free: String, all: String| format!("{free} of {all}");
+        let link = link_to(node, links);
+        let none = || "-".to_owned();
         let here = if node.is_self { " *" } else { "" };
         rows.row(
             tone(node),
@@ -183,6 +237,9 @@ pub(crate) fn nodes_table(nodes: &[NodeView], style: Style) -> String {
                 units::bytes(node.free.disk),
                 format!("{worst} {}", units::percent(pressure)),
                 units::span(node.record_age_ms),
+                link.map_or_else(none, route),
+                link.and_then(|link| link.rtt_ms)
+                    .map_or_else(none, round_trip),
             ],
         );
     }

@@ -11,10 +11,11 @@ use starling_api::{
     AdoptVolume, AllocationsView, Answer, ApiError, ArchiveProgress, Changed, ClassView,
     CopyVolume, Drain, EstimateView, Event, ExecInput, ExecOutput, ExecRequest, ExportVolume,
     FaultRequest, FaultView, FaultsView, Health, ImageStatus, ImbalanceView, ImportVolume,
-    InterferenceView, JobDetail, JobState, JobSummary, LogChunk, NodeRef, NodeView, PartitionView,
-    PerformanceView, ProjectList, PromoteVolume, ResidentsView, ResultsView, ServiceView,
-    SetProject, Stopped, Submitted, TaskLog, TaskRead, TokenView, TraefikView, Triggered,
-    VolumeDetail, VolumeList, VolumeProgress, VolumeView, WhyView, ambiguous, clipped, codes,
+    InterferenceView, JobDetail, JobState, JobSummary, LinkView, LogChunk, NodeRef, NodeView,
+    PartitionView, PerformanceView, ProjectList, PromoteVolume, ResidentsView, ResultsView,
+    ServiceView, SetProject, Stopped, Submitted, TaskLog, TaskRead, TokenView, TraefikView,
+    Triggered, VolumeDetail, VolumeList, VolumeProgress, VolumeView, WhyView, ambiguous, clipped,
+    codes,
 };
 use starling_content::Store;
 use starling_request::MAX_NAME;
@@ -91,6 +92,11 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Lists the nodes.
     fn nodes(&self) -> impl Future<Output = Result<Answer<NodeView>, ApiError>> + Send;
+
+    /// Lists this node's links to other nodes.
+    fn links(&self) -> impl Future<Output = Result<Answer<LinkView>, ApiError>> + Send {
+        std::future::ready(Ok(Answer::complete(Vec::new())))
+    }
 
     /// Runs a command inside a task. Dropping the stream ends the command.
     fn exec(

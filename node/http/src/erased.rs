@@ -7,10 +7,10 @@ use starling_api::{
     AllocationsView, Answer, ApiError, ArchiveProgress, Change, Changed, ClassView, CopyVolume,
     Drain, EstimateView, Event, ExecInput, ExecOutput, ExecRequest, ExportVolume, FaultRequest,
     FaultView, FaultsView, Health, ImageStatus, ImbalanceView, ImportVolume, InterferenceView,
-    ItemStream, JobDetail, JobSummary, LogChunk, NodeRef, NodeView, PartitionView, PerformanceView,
-    ProjectList, ResidentsView, ResultsView, ServiceView, SetProject, Stopped, Submitted, TaskLog,
-    TokenView, TraefikView, Triggered, VolumeDetail, VolumeList, VolumeProgress, VolumeView,
-    WhyView,
+    ItemStream, JobDetail, JobSummary, LinkView, LogChunk, NodeRef, NodeView, PartitionView,
+    PerformanceView, ProjectList, ResidentsView, ResultsView, ServiceView, SetProject, Stopped,
+    Submitted, TaskLog, TokenView, TraefikView, Triggered, VolumeDetail, VolumeList,
+    VolumeProgress, VolumeView, WhyView,
 };
 use starling_content::Store;
 use starling_spec::JobSpec;
@@ -60,6 +60,7 @@ erased_backend! {
     fn logs(task: TaskRef, tail: Option<u64>, follow: bool) -> ItemStream<LogChunk>;
     fn job_logs(job: JobRef, wanted: LogsOf) -> ItemStream<TaskLog>;
     fn nodes() -> Answer<NodeView>;
+    fn links() -> Answer<LinkView>;
     fn classes() -> Answer<ClassView>;
     fn forget_class(class: String) -> ();
     fn volumes() -> Answer<VolumeView>;

@@ -85,6 +85,7 @@ fn collected() -> OpenApiRouter<App> {
         .routes(routes!(tasks::exec))
         .routes(routes!(tasks::exec_input))
         .routes(routes!(nodes::list))
+        .routes(routes!(nodes::links))
         .routes(routes!(nodes::partitions))
         .routes(routes!(nodes::residents))
         .routes(routes!(nodes::targets))

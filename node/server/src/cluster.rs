@@ -10,6 +10,7 @@ mod gather;
 mod images;
 mod job_logs;
 mod keys;
+mod links;
 mod merge_jobs;
 mod metrics;
 mod node_service;

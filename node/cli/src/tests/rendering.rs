@@ -2,7 +2,10 @@
 
 use std::process::ExitCode;
 
-use starling_api::{ApiError, ClientError, EventKind, JobState, NodeState, ReconcilePolicy, codes};
+use starling_api::{
+    ApiError, ClientError, EventKind, JobState, LinkRoute, LinkView, NodeState, ReconcilePolicy,
+    codes,
+};
 use starling_fixtures::samples;
 
 use crate::output::Style;
@@ -116,13 +119,26 @@ fn nodes_as_a_table() {
     (draining.containers, draining.vms) = (None, None);
     let mut worn = draining.clone();
     worn.storage_fault = Some("read-only file system".into());
-    let table = nodes::nodes_table(&[samples::node(), dead, draining, worn], PLAIN);
+    let mut nodes = [samples::node(), dead, draining, worn];
+    let links = [
+        (1, LinkRoute::NoRoute, None),
+        (2, LinkRoute::Relayed, Some(81.6)),
+        (3, LinkRoute::Direct, Some(0.31)),
+    ];
+    let links = links.map(|(at, route, rtt_ms)| {
+        nodes[at].id.push_str(&at.to_string());
+        let mut link = LinkView::default();
+        (link.node, link.route, link.rtt_ms) = (nodes[at].reference(), route, rtt_ms);
+        link.via = (route == LinkRoute::Relayed).then(|| nodes[0].reference());
+        link
+    });
+    let table = nodes::nodes_table(&nodes, &links, PLAIN);
     let expected = "\
-NODE         ID        STATE       SYSTEM        CONTAINERS       VMS  TASKS  CPU FREE  CPU IDLE    MEMORY FREE  DISK FREE  PRESSURE   SEEN
-attic *      77777777  alive       linux x86_64  docker 20.10.24  kvm      3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms
-cellar\u{fffd}[31m  77777777  dead        linux x86_64  docker 20.10.24  kvm      3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms
-attic *      77777777  draining    linux x86_64  -                -        3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms
-attic *      77777777  disk error  linux x86_64  -                -        3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms
+NODE         ID        STATE       SYSTEM        CONTAINERS       VMS  TASKS  CPU FREE  CPU IDLE    MEMORY FREE  DISK FREE  PRESSURE   SEEN  ROUTE        RTT
+attic *      77777777  alive       linux x86_64  docker 20.10.24  kvm      3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms  -              -
+cellar\u{fffd}[31m  77777777  dead        linux x86_64  docker 20.10.24  kvm      3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms  no route       -
+attic *      77777777  draining    linux x86_64  -                -        3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms  via attic   82ms
+attic *      77777777  disk error  linux x86_64  -                -        3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms  direct     0.3ms
 ";
     assert_eq!(table, expected, "\n{table}");
 }

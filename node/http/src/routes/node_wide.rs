@@ -50,7 +50,8 @@ pub(crate) async fn token(
 /// Join another cluster
 ///
 /// Available only over the Unix socket, on a node that has no peers and no jobs. The daemon is briefly unavailable
-/// after it responds; `/healthz` then reports the new cluster.
+/// after it responds; `/healthz` then reports the new cluster. With a token of its own cluster, any node dials the
+/// token's addresses without restarting.
 #[utoipa::path(
     post,
     path = "/v1/join",

@@ -8,7 +8,7 @@ use axum::http::HeaderMap;
 use axum::http::header::HOST;
 use serde::Deserialize;
 use starling_api::{
-    Answer, ApiError, Drain, NodeRef, NodeState, NodeView, PartitionView, ResidentsView,
+    Answer, ApiError, Drain, LinkView, NodeRef, NodeState, NodeView, PartitionView, ResidentsView,
     TargetsView,
 };
 use utoipa::IntoParams;
@@ -27,6 +27,19 @@ use crate::state::App;
 )]
 pub(crate) async fn list(State(app): State<App>) -> Reply<Json<Answer<NodeView>>> {
     Ok(Json(app.backend.nodes().await?))
+}
+
+/// List this node's links to other nodes
+///
+/// Includes the nodes whose last dial failed, with the error at each address.
+#[utoipa::path(
+    get,
+    path = "/v1/links",
+    tag = "nodes",
+    responses((status = 200, body = Answer<LinkView>, description = "The links"))
+)]
+pub(crate) async fn links(State(app): State<App>) -> Reply<Json<Answer<LinkView>>> {
+    Ok(Json(app.backend.links().await?))
 }
 
 /// List network partitions and what each side did

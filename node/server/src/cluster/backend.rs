@@ -9,10 +9,10 @@ use starling_api::{
     AllocationsView, Answer, ApiError, ArchiveProgress, Change, Changed, ClassView, CopyVolume,
     Drain, EstimateView, Event, ExecInput, ExecOutput, ExecRequest, ExportVolume, FaultRequest,
     FaultView, FaultsView, Health, ImageStatus, ImbalanceView, ImportVolume, InterferenceView,
-    ItemStream, JobDetail, JobSummary, LogChunk, NodeRef, NodeView, PartitionView, PerformanceView,
-    ProjectList, ResidentsView, ResultsView, ServiceView, SetProject, Stopped, Submitted, TaskLog,
-    TokenView, TraefikView, Triggered, VolumeDetail, VolumeList, VolumeProgress, VolumeView,
-    WhyView, choose_node, codes,
+    ItemStream, JobDetail, JobSummary, LinkView, LogChunk, NodeRef, NodeView, PartitionView,
+    PerformanceView, ProjectList, ResidentsView, ResultsView, ServiceView, SetProject, Stopped,
+    Submitted, TaskLog, TokenView, TraefikView, Triggered, VolumeDetail, VolumeList,
+    VolumeProgress, VolumeView, WhyView, choose_node, codes,
 };
 use starling_content::Store;
 use starling_core::convert::{classes, runs, views, volumes};
@@ -374,6 +374,10 @@ impl Backend for Cluster {
 
     async fn nodes(&self) -> Result<Answer<NodeView>, ApiError> {
         self.local.read(views::nodes).await.map(Answer::complete)
+    }
+
+    async fn links(&self) -> Result<Answer<LinkView>, ApiError> {
+        self.link_views().await
     }
 
     async fn traefik(&self) -> Result<TraefikView, ApiError> {

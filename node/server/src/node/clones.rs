@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::Member;
+use starling_net::is_relay_addr;
 use starling_wire::{NodeId, NodeStatic, Time};
 
 /// Number of reversions that indicate a clone. A node that changes networks may revert once or twice.
@@ -14,6 +15,11 @@ const REVERSION_PERIOD: Duration = Duration::from_mins(5);
 
 /// A node's name and addresses, which differ between two daemons.
 type Identity = (String, Vec<String>);
+
+/// Relay addresses are omitted, because they disappear and return with every restart.
+fn own_addrs(fixed: &NodeStatic) -> impl Iterator<Item = &String> {
+    fixed.addrs.iter().filter(|addr| !is_relay_addr(addr))
+}
 
 /// Tracks the names and addresses of the cluster's members.
 #[derive(Debug, Default)]
@@ -58,7 +64,7 @@ impl CloneDetector {
     fn is_clone(&mut self, now: Time, node: NodeId, fixed: &NodeStatic) -> bool {
         let Some(changes) = self.nodes.get_mut(&node) else {
             let changes = Changes {
-                now: (fixed.name.clone(), fixed.addrs.clone()),
+                now: (fixed.name.clone(), own_addrs(fixed).cloned().collect()),
                 before: None,
                 returns: 0,
                 since: now,
@@ -66,10 +72,10 @@ impl CloneDetector {
             self.nodes.insert(node, changes);
             return false;
         };
-        if changes.now.0 == fixed.name && changes.now.1 == fixed.addrs {
+        if changes.now.0 == fixed.name && own_addrs(fixed).eq(&changes.now.1) {
             return false;
         }
-        let next = (fixed.name.clone(), fixed.addrs.clone());
+        let next = (fixed.name.clone(), own_addrs(fixed).cloned().collect());
         let returns = changes.before.as_ref() == Some(&next);
         changes.before = Some(std::mem::replace(&mut changes.now, next));
         if !returns || now.since(changes.since) > REVERSION_PERIOD {
