@@ -8,6 +8,7 @@ use std::time::Duration;
 use starling_api::{ApiError, Event, TaskState, WhyView, codes};
 use starling_engine::sizing::SizingInput;
 use starling_engine::{Command, CommandError, Engine, Reply};
+use starling_gossip::Seed;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::clock::Dates;
@@ -33,6 +34,8 @@ pub enum Request {
     Read(ReadFn),
     /// A measurement, which has no reply.
     Measured(SizingInput),
+    /// Addresses of a member, from a join token.
+    Discovered(Seed),
     /// Shuts down the daemon and leaves its tasks running.
     End,
 }
@@ -93,6 +96,14 @@ impl Handle {
     /// nothing because counters are cumulative.
     pub fn measure(&self, input: SizingInput) {
         let _ = self.requests.try_send(Request::Measured(input));
+    }
+
+    /// Adds a member's addresses to the address book.
+    pub async fn discover(&self, seed: Seed) -> Result<(), Unavailable> {
+        let sent = self
+            .requests
+            .send_timeout(Request::Discovered(seed), REQUEST_TIMEOUT);
+        sent.await.map_err(|_| Unavailable)
     }
 
     /// Signals that a task on this node was placed, started, became ready or unready, or is ending, or that a service

@@ -1,5 +1,6 @@
 //! `starling join`: moves this machine's daemon into another cluster.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Read};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -7,12 +8,15 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use console::Term;
-use starling_api::{Client, ClientError, NodeState};
+use starling_api::{Client, ClientError, NodeState, NodeView};
 use starling_cli::connect::Connect;
 use starling_cli::error::CliError;
 use starling_cli::output;
 use starling_core::identity::leave_token;
 use starling_core::token::Token;
+use starling_net::HostPort;
+
+use super::DEFAULT_PORT;
 
 /// Maximum time to wait for the daemon to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,10 +28,17 @@ const MAX_TOKEN_BYTES: u64 = 16 << 10;
 ///
 /// Reads the token that `starling token` prints on a member, from a file, standard input or a prompt. This machine must
 /// have no other members and no jobs. If no daemon is running, it joins at its next start.
+///
+/// A member that has lost contact because addresses have changed can also run this command, with a new token of its own
+/// cluster. Its jobs and tasks are not affected.
 #[derive(Args, Debug)]
 pub(super) struct JoinArgs {
     /// File with the token, or `-` for standard input [default: prompt]
     file: Option<PathBuf>,
+    /// Host name or IP address of the node that printed the token, if the token's own addresses do not reach it;
+    /// repeatable. The default port is 4310
+    #[arg(long, value_name = "HOST[:PORT]")]
+    via: Vec<HostPort>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -37,14 +48,20 @@ pub(super) struct JoinArgs {
 
 pub(super) async fn join(args: JoinArgs) -> Result<ExitCode, CliError> {
     let text = read(args.file.as_ref())?;
-    let token = Token::parse(&text).map_err(|error| CliError::Usage(error.to_string()))?;
+    let mut token = Token::parse(&text).map_err(|error| CliError::Usage(error.to_string()))?;
+    if let Some(issuer) = token.seeds.first_mut() {
+        let via = args.via.iter().map(|host| host.multiaddr(DEFAULT_PORT));
+        issuer.addrs.splice(..0, via);
+    }
+    let text = token.print();
     let client = args.connect.client()?;
-    match client.join(text.trim()).await {
+    let before = client.health().await.ok();
+    match client.join(&text).await {
         Err(ClientError::NoDaemon { source, .. })
             if source.kind() != io::ErrorKind::PermissionDenied && args.connect.api.is_none() =>
         {
             let dir = args.connect.dir()?;
-            leave_token(&dir, text.trim()).map_err(|error| CliError::Other(error.to_string()))?;
+            leave_token(&dir, &text).map_err(|error| CliError::Other(error.to_string()))?;
             output::note(&format!(
                 "no daemon is running in {}; it will join when you start it with `starling up`",
                 dir.display()
@@ -53,7 +70,15 @@ pub(super) async fn join(args: JoinArgs) -> Result<ExitCode, CliError> {
         }
         told => told?,
     }
-    let members = joined(&client, &token.secret.cluster_id().to_string()).await?;
+    let cluster = token.secret.cluster_id().to_string();
+    let mut seeds: Vec<String> = token
+        .seeds
+        .iter()
+        .map(|seed| seed.node.to_string())
+        .collect();
+    let member = before.filter(|health| health.cluster == cluster);
+    seeds.retain(|seed| member.as_ref().is_none_or(|health| health.node.id != *seed));
+    let members = joined(&client, &cluster, &seeds, member.is_some()).await?;
     if args.json {
         output::json(&client.health().await?)?;
     } else {
@@ -65,11 +90,19 @@ pub(super) async fn join(args: JoinArgs) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits until the daemon has found a member of the cluster. Returns the number of nodes.
-async fn joined(client: &Client, cluster: &str) -> Result<u64, CliError> {
+/// Waits until the daemon has found a member of the cluster. Returns the number of nodes. `seeds` are the IDs of the
+/// other nodes in the token. A node that was a member already must find one of those, because it may still have peers
+/// on its own side of a partition.
+async fn joined(
+    client: &Client,
+    cluster: &str,
+    seeds: &[String],
+    was_member: bool,
+) -> Result<u64, CliError> {
     let until = Instant::now() + JOIN_TIMEOUT;
     // Whether the daemon has restarted.
     let mut has_restarted = false;
+    let mut reported = BTreeSet::new();
     while Instant::now() < until {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Ok(health) = client.health().await else {
@@ -88,13 +121,25 @@ async fn joined(client: &Client, cluster: &str) -> Result<u64, CliError> {
         let nodes = client.nodes().await.map(|nodes| nodes.items);
         let there = nodes.unwrap_or_default().into_iter();
         let there = there.filter(|node| node.state == NodeState::Alive && !node.name.is_empty());
-        let there = there.count();
-        if there > 1 {
-            return Ok(u64::try_from(there).unwrap_or(u64::MAX));
+        let there: Vec<NodeView> = there.collect();
+        let needs_seed = was_member && !seeds.is_empty();
+        if there.len() > 1 && (!needs_seed || there.iter().any(|node| seeds.contains(&node.id))) {
+            return Ok(u64::try_from(there.len()).unwrap_or(u64::MAX));
+        }
+        // A daemon of an earlier version does not list its links.
+        let links = client.links().await.map(|links| links.items);
+        for link in links.unwrap_or_default() {
+            if let Some(error) = link.error.filter(|_| seeds.contains(&link.node.id)) {
+                let line = format!("cannot reach node {}: {error}", link.node.label());
+                if reported.insert(line.clone()) {
+                    output::note(&line);
+                }
+            }
         }
     }
     Err(CliError::Other(format!(
-        "found no member of the cluster within {} s; the daemon keeps trying, and its log shows the cause",
+        "found no member of the cluster within {} s; the daemon keeps trying. Check that a firewall does not block \
+         the members' port, or pass a reachable address with --via",
         JOIN_TIMEOUT.as_secs()
     )))
 }

@@ -25,6 +25,9 @@ pub use ingress_args::{Acme, IngressArgs};
 pub use starling_cli::{CliError, default_data_dir};
 pub use up_args::{LogFormat, Placement, UpArgs};
 
+/// The default TCP port for links between nodes.
+pub(crate) const DEFAULT_PORT: u16 = 4310;
+
 use crate::service::ServiceArgs;
 
 const AFTER_HELP: &str = "\

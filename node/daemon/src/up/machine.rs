@@ -2,6 +2,7 @@
 //! store.
 
 use std::fs;
+use std::net::{Ipv6Addr, UdpSocket};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,11 +29,8 @@ use tokio::sync::mpsc;
 
 use super::admission::Admission;
 use super::{canary, executors, facts, failed, resources};
-use crate::cli::UpArgs;
+use crate::cli::{DEFAULT_PORT, UpArgs};
 use crate::service::GROUP;
-
-/// The default listen addresses.
-const LISTEN: [&str; 1] = ["/ip4/0.0.0.0/tcp/4310"];
 
 pub(super) struct Machine {
     pub(super) listeners: Listeners,
@@ -162,9 +160,18 @@ fn share_with_group(socket: &Path) {
     }
 }
 
+fn default_listen_addrs() -> Vec<String> {
+    let mut addrs = vec![format!("/ip4/0.0.0.0/tcp/{DEFAULT_PORT}")];
+    // Binding the wildcard address would succeed even where IPv6 is disabled by sysctl.
+    if UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
+        addrs.push(format!("/ip6/::/tcp/{DEFAULT_PORT}"));
+    }
+    addrs
+}
+
 async fn open_network(args: &UpArgs, admission: &Admission) -> Result<Network, CliError> {
     let listen: Vec<String> = if args.listen.is_empty() {
-        LISTEN.iter().map(ToString::to_string).collect()
+        default_listen_addrs()
     } else {
         args.listen.clone()
     };

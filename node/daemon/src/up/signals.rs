@@ -1,5 +1,6 @@
 //! The conditions that stop a daemon: signals, and a refused first join.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -81,6 +82,7 @@ async fn leave(handle: Handle, directory: Directory) {
 }
 
 /// Returns an error if a new node's first join is refused and no member admits it. Calls `joined` once a member does.
+/// Until then, logs why each member is unreachable.
 pub(super) async fn refused(
     mut joining: watch::Receiver<JoinState>,
     fresh_join: bool,
@@ -89,12 +91,18 @@ pub(super) async fn refused(
     if !fresh_join {
         std::future::pending::<()>().await;
     }
+    let mut logged = BTreeMap::new();
     loop {
         let state = joining.borrow_and_update().clone();
         if state.linked {
             tracing::info!("admitted to the cluster");
             joined();
             std::future::pending::<()>().await;
+        }
+        for (node, error) in state.unreachable {
+            if logged.insert(node, error.clone()).as_ref() != Some(&error) {
+                tracing::warn!(node = %node.short(), %error, "cannot reach a member to join the cluster; retrying");
+            }
         }
         if let Some(reason) = state.refused {
             tokio::time::sleep(JOIN_TIMEOUT).await;

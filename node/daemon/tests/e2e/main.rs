@@ -30,6 +30,7 @@ mod gangs;
 mod garbage;
 mod healing;
 mod ingress;
+mod joining;
 mod leases;
 mod leaving;
 mod leftovers;

@@ -6,7 +6,7 @@ use starling_core::identity::leave_token;
 use starling_core::token::Token;
 use starling_engine::Engine;
 use starling_gossip::{MemberState, Seed};
-use starling_net::ClusterSecret;
+use starling_net::{ClusterSecret, is_relay_addr};
 
 use crate::cluster::Cluster;
 
@@ -20,15 +20,20 @@ impl Cluster {
             .local
             .read(|engine| {
                 let me = engine.gossip().me();
-                let others = engine
+                let mut others: Vec<_> = engine
                     .gossip()
                     .members()
                     .filter(|member| member.node != me && member.state == MemberState::Alive)
-                    .take(TOKEN_MEMBERS)
-                    .filter_map(|member| Some((member.node, member.fixed?.addrs.clone())));
-                std::iter::once((me, engine.gossip().my_fixed().addrs.clone()))
-                    .chain(others)
-                    .map(|(node, addrs)| Seed { node, addrs })
+                    .filter_map(|member| Some((member.node, &member.fixed?.addrs)))
+                    .collect();
+                // A node that uses a relay may accept no connections from the new machine.
+                others.sort_by_key(|(_, addrs)| addrs.iter().any(|addr| is_relay_addr(addr)));
+                std::iter::once((me, &engine.gossip().my_fixed().addrs))
+                    .chain(others.into_iter().take(TOKEN_MEMBERS))
+                    .map(|(node, addrs)| Seed {
+                        node,
+                        addrs: addrs.clone(),
+                    })
                     .collect::<Vec<_>>()
             })
             .await?;
@@ -37,7 +42,9 @@ impl Cluster {
                 codes::UNAVAILABLE,
                 "this node has no address that another machine could reach",
             )
-            .with_remedy("start it with --listen, or with --advertise-loopback for a test"));
+            .with_remedy(
+                "start it with --listen or --advertise, or with --advertise-loopback for a test",
+            ));
         }
         let secret = ClusterSecret::from_bytes(*self.secret.as_bytes());
         Ok(TokenView {
@@ -45,7 +52,8 @@ impl Cluster {
         })
     }
 
-    /// Restarts this node as a member of the cluster that issued a token.
+    /// Restarts this node as a member of the cluster that issued a token. A token of its own cluster supplies the
+    /// current addresses of members.
     pub(super) async fn join_cluster(&self, token: String) -> Result<(), ApiError> {
         let parsed = Token::parse(&token);
         let parsed = parsed.map_err(|error| {
@@ -56,6 +64,15 @@ impl Cluster {
             )
         })?;
         if parsed.secret.cluster_id() == self.secret.cluster_id() {
+            for seed in parsed
+                .seeds
+                .into_iter()
+                .filter(|seed| seed.node != self.net.node())
+            {
+                // The engine would wait for its backoff if it knows the addresses already.
+                self.net.dial(seed.node, seed.addrs.clone());
+                self.local.handle.discover(seed).await?;
+            }
             return Ok(());
         }
         let count = |engine: &Engine| {

@@ -42,6 +42,8 @@ const EXEC_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of refusals tracked for that purpose.
 const MAX_LOGGED_REFUSALS: usize = 256;
+/// Maximum number of peers in [`JoinState::unreachable`].
+const MAX_UNREACHABLE: usize = 16;
 
 /// The components of the driver.
 pub struct Parts {
@@ -84,8 +86,8 @@ pub struct JoinState {
     pub linked: bool,
     /// The reason for the last refusal by a peer.
     pub refused: Option<String>,
-    /// Why the last dial failed.
-    pub(crate) unreachable: Option<String>,
+    /// Why the last dial of each of a few peers failed.
+    pub unreachable: BTreeMap<NodeId, String>,
 }
 
 /// The loop's state.
@@ -246,6 +248,12 @@ impl Driver {
         match request {
             Request::Read(read) => read(&self.parts.engine),
             Request::Measured(input) => self.feed(Input::Sizing(input), fx),
+            Request::Discovered(seed) => {
+                let peer = seed.node;
+                for addr in seed.addrs.into_iter().rev() {
+                    self.feed(Input::Discovered { peer, addr }, fx);
+                }
+            }
             Request::End => self.exiting = true,
             Request::Command(command, answer) => {
                 self.last_request += 1;
@@ -300,7 +308,10 @@ impl Driver {
             } => {
                 tracing::debug!(peer = %peer.short(), refused, %reason, "dial failed");
                 self.parts.join.send_if_modified(|join| {
-                    join.unreachable = Some(reason);
+                    join.unreachable.insert(peer, reason);
+                    if join.unreachable.len() > MAX_UNREACHABLE {
+                        join.unreachable.pop_last();
+                    }
                     !join.linked
                 });
                 Input::DialFailed { peer, refused }
