@@ -258,6 +258,12 @@ impl Owner {
             .filter(|scaler| scaler.controller.goal() == goal);
         let mut scaler =
             scaler.unwrap_or_else(|| Scaler::new(goal, job.sizes.calibration, ctx.now));
+        if matches!(goal, Goal::Rate(_)) && self.is_changing_version(job) {
+            // Each version measures only its own part of the rate, and would grow to supply all of it.
+            scaler.interrupt();
+            supervision.scaler = Some(scaler);
+            return;
+        }
         let tasks = activity(job, &supervision.meters, goal, ctx);
         let (is_measured, mut obstacle) = (measure(goal, &tasks, supervision, sample), None);
         if !is_complete || !is_measured {

@@ -84,13 +84,37 @@ fn tasks_of_a_fixed_size_scale_by_count() {
     assert!(count(&world) <= 2, "{}", explain(&world, job));
 }
 
-#[test]
-fn a_rate_is_reached_with_tasks_that_use_one_core_each() {
-    let (mut world, nodes) = cluster(3, 0);
+/// A service that should complete 350 units a second. A task completes at most 100.
+fn worker(world: &mut World) -> JobSpec {
     let (mut program, mut sizing) = (Program::linear(1.0, f64::INFINITY), p95());
     program.unit = 0.01;
     (sizing.target, sizing.pipe) = (Some(PerformanceTarget::Rate(350_000)), true);
-    let spec = job_for(&mut world, "web", Workload::compute(program), sizing);
+    job_for(world, "web", Workload::compute(program), sizing)
+}
+
+#[test]
+fn the_versions_of_a_service_with_a_rate_do_not_grow_during_an_update() {
+    let (mut world, nodes) = cluster(5, 0);
+    let mut spec = worker(&mut world);
+    let old = world.submit(nodes[0], spec.clone()).unwrap();
+    world.run_for(5 * MINUTE);
+    let tasks = acting(&world, old).wanted();
+    spec.replaces = Some(old);
+    let new = world.submit(acting(&world, old).actor, spec).unwrap();
+    let has_grown = |world: &World| acting(world, new).wanted() > tasks;
+    assert!(
+        !world.run_until(4 * MINUTE, has_grown),
+        "{tasks}: {}",
+        explain(&world, new)
+    );
+    assert!(!acting(&world, new).is_updating());
+    assert_eq!(status(&world, new).state, TargetState::Met);
+}
+
+#[test]
+fn a_rate_is_reached_with_tasks_that_use_one_core_each() {
+    let (mut world, nodes) = cluster(3, 0);
+    let spec = worker(&mut world);
     let job = world.submit(nodes[0], spec).unwrap();
     world.run_for(5 * MINUTE);
     let before = world.load("web").used;
