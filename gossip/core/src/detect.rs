@@ -55,6 +55,8 @@ pub(crate) struct Detect {
     pub(crate) seq: u32,
     /// When all silent neighbours were last probed at once.
     pub(crate) swept: Option<Time>,
+    /// See [`Gossip::longest_round_trip`].
+    pub(crate) longest_round_trip: Duration,
 }
 
 /// The time of the last direct or indirect evidence that a member is alive.
@@ -78,7 +80,7 @@ impl Gossip {
         }
         if let Some(ping) = self.detect.pings.remove(&node) {
             self.timers.cancel(Timer::Ping(node));
-            if now.since(ping.sent) <= self.config.ping_timeout {
+            if now.since(ping.sent) <= self.ping_timeout(&node) {
                 self.health.improve();
             }
             for asker in ping.askers {
@@ -105,13 +107,14 @@ impl Gossip {
             return;
         }
         let silence = self.silence_with_backoff(&node);
-        let due = self.watch_due(entry);
+        let (due, state) = (self.watch_due(entry), entry.state);
+        self.measure(now, node, out);
         // The last ack arrived just after its ping, so one wake-up serves both deadlines.
         if due > now + silence / 8 {
             self.timers.set(Timer::Watch(node), due);
             return;
         }
-        if entry.state == MemberState::Alive {
+        if state == MemberState::Alive {
             self.start_ping(now, node, true, None, out);
         }
         let next = self.coalesce(now + self.silence(&node), silence);
@@ -154,7 +157,7 @@ impl Gossip {
 
     /// How long a watched node may be silent.
     pub(crate) fn silence(&self, node: &NodeId) -> Duration {
-        if self.links.full {
+        let near = if self.links.full {
             self.config.watch_after
         } else if self.detect.extra.contains(node) {
             // This still detects a partition in time, and a large cluster has many such nodes.
@@ -162,7 +165,8 @@ impl Gossip {
         } else {
             // A longer exchange period also tolerates slower detection.
             self.config.watch_far.max(self.config.period * 2)
-        }
+        };
+        near.max(self.far_silence(node))
     }
 
     /// Probes `node`, unless a probe is under way.
@@ -191,7 +195,7 @@ impl Gossip {
         }
         if fresh {
             self.detect.seq = self.detect.seq.wrapping_add(1);
-            let half = now + self.config.ping_timeout / 2;
+            let half = now + self.ping_timeout(&node) / 2;
             self.timers.set(Timer::Ping(node), half);
             self.probe(now, node, seq, out);
         }
@@ -204,7 +208,7 @@ impl Gossip {
             return;
         };
         let (sent, seq, raise_suspicion) = (ping.sent, ping.seq, ping.raise_suspicion);
-        let due = sent + self.config.ping_timeout;
+        let due = sent + self.ping_timeout(&node);
         if now < due {
             self.timers.set(Timer::Ping(node), due);
             self.probe(now, node, seq, out);
@@ -225,7 +229,7 @@ impl Gossip {
             self.raise_suspicion(now, node, out);
         }
         if self.detect.suspicions.contains_key(&node) {
-            let again = now + self.config.ping_timeout / 2;
+            let again = now + self.retry_interval(&node);
             self.timers.set(Timer::Ping(node), again);
             self.probe(now, node, seq, out);
         } else {

@@ -13,6 +13,7 @@ use starling_types::{NodeId, Time};
 
 use crate::digest::Difference;
 use crate::fetch::STATIC_BYTES;
+use crate::timeouts::is_metered;
 use crate::timers::Timer;
 use crate::view::Entry;
 use crate::{Gossip, MemberState, Output};
@@ -27,6 +28,9 @@ const BUDGET_PER_RECORD: usize = 512;
 const FEW_LINKS: usize = 3;
 /// Maximum factor by which the period is extended while partners are out of budget.
 const MAX_BACKOFF: u32 = 8;
+/// The period of a node with a metered link, once it has had [`METERED_START`] to learn the view.
+const METERED_PERIOD: Duration = Duration::from_secs(60);
+const METERED_START: Duration = Duration::from_secs(10);
 /// Minimum interval between introductions.
 const INTRODUCTION_INTERVAL: Duration = Duration::from_millis(250);
 /// The share of exchanges that a well-linked node of a large cluster opens with a new partner.
@@ -48,12 +52,17 @@ impl Gossip {
     pub(crate) fn on_exchange(&mut self, now: Time, out: &mut Vec<Output>) {
         let jitter = self.rng.random_range(0.9..1.1);
         let mut next = self.config.period.mul_f64(jitter) * self.exchange_backoff;
+        if is_metered(&self.own.fixed) && now.since(self.started_at) > METERED_START {
+            next = next.max(METERED_PERIOD);
+        }
         if self.budget.available(now) < MIN_EXCHANGE_BUDGET {
             self.counters.budget_drops += 1;
             next = next.min(self.budget.wait(now, MIN_EXCHANGE_BUDGET));
         } else {
             self.check_oldest(now, out);
-            if let Some(peer) = self.partner(now, out) {
+            if let Some(peer) = self.partner(now, out)
+                && self.may_open_exchange(&peer)
+            {
                 self.open_exchange(now, peer, out);
             }
         }
@@ -217,6 +226,15 @@ impl Gossip {
             };
             self.delta(now, from, difference, out);
         }
+    }
+
+    /// A live member with a metered link opens its exchanges itself, at its own pace.
+    fn may_open_exchange(&self, peer: &NodeId) -> bool {
+        let entry = self.view.get(peer).filter(|entry| entry.state.is_live());
+        let is_spared = entry
+            .and_then(|it| self.fixed_of(it))
+            .is_some_and(is_metered);
+        !is_spared || is_metered(&self.own.fixed)
     }
 
     fn open_exchange(&mut self, now: Time, peer: NodeId, out: &mut Vec<Output>) {

@@ -49,9 +49,11 @@ impl Gossip {
                 self.on_ping(now, from, seq, out);
                 self.on_rumours(now, from, rumours, out);
             }
-            GossipMessage::Ack { rumours, .. } | GossipMessage::Rumours(rumours) => {
+            GossipMessage::Ack { seq, rumours } => {
+                self.on_ack(now, from, seq);
                 self.on_rumours(now, from, rumours, out);
             }
+            GossipMessage::Rumours(rumours) => self.on_rumours(now, from, rumours, out),
             GossipMessage::PingFor { target } => self.on_ping_req(now, from, target, out),
             GossipMessage::AckFor {
                 target,
@@ -107,6 +109,7 @@ impl Gossip {
             Timer::Seek => self.on_seek(now, out),
             Timer::Watch(node) => self.on_watch(now, node, out),
             Timer::Ping(node) => self.on_ping_timer(now, node, out),
+            Timer::Sample(node) => self.send_sample(now, node, out),
             Timer::Suspicion(node) => self.evaluate(now, node, out),
             Timer::Refused(node) => self.on_refused_timer(now, node, out),
             Timer::Dial(node) => self.on_dial(now, node, out),

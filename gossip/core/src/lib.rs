@@ -25,10 +25,12 @@ mod output;
 mod own;
 mod records;
 mod ring;
+mod round_trip;
 mod rumours;
 mod seek;
 mod statics;
 mod suspect;
+mod timeouts;
 mod timers;
 mod view;
 
@@ -56,6 +58,7 @@ pub use config::GossipConfig;
 pub use counters::Counters;
 pub use observations::{CellReport, Observations as Table, Summary};
 pub use output::{Output, Seed};
+pub use timeouts::{FAILURE_TIMEOUT_LABEL, LINK_LABEL, MAX_FAILURE_TIMEOUT, METERED, WIRELESS};
 pub use view::{Member, MemberState};
 
 #[allow(deprecated)]

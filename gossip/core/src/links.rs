@@ -11,6 +11,7 @@ use rand::RngExt;
 use starling_types::{NodeId, Time};
 
 use crate::addresses::SavedAddresses;
+use crate::round_trip::RoundTrip;
 use crate::timers::Timer;
 use crate::view::MemberState;
 use crate::{Gossip, Output};
@@ -38,8 +39,8 @@ struct Peer {
     /// No exchange has found matching checksums since the link came up.
     fresh: bool,
     dialling: bool,
-    /// Whether a dial failed since the last link.
-    failed: bool,
+    /// When a dial last failed since the last link.
+    failed: Option<Time>,
     /// When a link last broke soon after coming up.
     closed: Option<Time>,
     /// The retry delay after the next failure.
@@ -47,6 +48,7 @@ struct Peer {
     corrected_at: Option<Time>,
     /// When this node last introduced itself to the peer.
     greeted: Option<Time>,
+    round_trip: RoundTrip,
 }
 
 /// All peers that are linked, being dialled, or to be dialled.
@@ -94,13 +96,25 @@ impl Links {
     /// nothing while a link that the peer closed is waiting to be redialled.
     pub(crate) fn would_hear(&self, node: &NodeId) -> bool {
         let peer = self.peers.get(node);
-        peer.is_some_and(|peer| peer.up.is_some() || peer.failed || peer.dialling)
+        peer.is_some_and(|peer| peer.up.is_some() || peer.failed.is_some() || peer.dialling)
     }
 
     /// Whether there is no link to `node` and the last dial failed.
     pub(crate) fn fails(&self, node: &NodeId) -> bool {
-        let peer = self.peers.get(node);
-        peer.is_some_and(|peer| peer.up.is_none() && peer.failed)
+        self.failed_at(node).is_some()
+    }
+
+    /// When the last dial of `node` failed, if there has been no link since.
+    pub(crate) fn failed_at(&self, node: &NodeId) -> Option<Time> {
+        self.peers.get(node)?.failed
+    }
+
+    pub(crate) fn round_trip(&self, node: &NodeId) -> Option<&RoundTrip> {
+        Some(&self.peers.get(node)?.round_trip)
+    }
+
+    pub(crate) fn round_trip_mut(&mut self, node: &NodeId) -> Option<&mut RoundTrip> {
+        Some(&mut self.peers.get_mut(node)?.round_trip)
     }
 
     /// Records that an exchange with `node` found matching checksums.
@@ -172,11 +186,12 @@ impl Gossip {
     pub(crate) fn on_link_up(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
         let peer = self.links.peers.entry(node).or_default();
         let dialled = std::mem::take(&mut peer.dialling);
-        peer.failed = false;
+        peer.failed = None;
         let first = peer.up.is_none();
         if first {
             peer.up = Some(now);
             peer.fresh = true;
+            peer.round_trip.on_link_up(now);
         }
         self.links.linked.insert(node);
         self.links.strangers.insert(node);
@@ -189,6 +204,10 @@ impl Gossip {
         if first {
             self.greet(now, node, dialled, out);
             self.trim(now, &node, out);
+            // A large cluster has many short-lived links, and measures only those that it watches.
+            if self.links.full {
+                self.measure(now, node, out);
+            }
         }
     }
 
@@ -230,10 +249,10 @@ impl Gossip {
             return;
         };
         peer.dialling = false;
-        peer.failed = true;
         if peer.up.is_some() {
             return;
         }
+        peer.failed = Some(now);
         if self.needs_link(&node) {
             self.dial_later(now, node);
         } else {

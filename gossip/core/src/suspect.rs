@@ -111,9 +111,10 @@ impl Gossip {
         } else {
             self.config.suspicion_confirmed
         };
-        let due = suspicion.start + self.health.scale(timeout);
         // Neither this node nor its suspects can confirm.
         let no_witnesses = self.view.live_len() <= 1 + self.detect.suspicions.len();
+        let far = self.far_suspicion(&node, no_witnesses);
+        let due = suspicion.start + self.health.scale(timeout).max(far);
         let refuses = suspicion.again && (refused > 0 || no_witnesses);
         if refuses || now >= due {
             self.declare_gone(now, node, MemberState::Dead, out);
@@ -143,6 +144,13 @@ impl Gossip {
         state: MemberState,
         out: &mut Vec<Output>,
     ) {
+        let suspicion = self.detect.suspicions.get(&node);
+        if state == MemberState::Dead
+            && suspicion.is_some_and(|it| it.refused.is_none())
+            && let Some(link) = self.links.round_trip_mut(&node)
+        {
+            link.on_timed_out(now);
+        }
         self.cancel_detection(&node);
         self.counters.deaths += u64::from(state == MemberState::Dead);
         self.move_to(now, node, state, out);

@@ -31,6 +31,8 @@ pub(crate) enum Timer {
     Watch(NodeId),
     /// A ping is to be repeated, or has not been answered.
     Ping(NodeId),
+    /// The round-trip time of a link is measured.
+    Sample(NodeId),
     /// A suspicion times out.
     Suspicion(NodeId),
     /// A port that refused a connection is retried.

@@ -8,6 +8,7 @@ mod machine;
 mod resources;
 mod services;
 mod signals;
+mod uplink;
 
 use std::os::fd::OwnedFd;
 use std::process::ExitCode;

@@ -79,6 +79,11 @@ impl Ctx<'_> {
         self.gossip.state(node).is_some_and(MemberState::is_live)
     }
 
+    /// When a wait for replies ends, which on a LAN takes `timeout`.
+    pub(crate) fn reply_deadline(&self, timeout: Duration) -> Time {
+        self.now + timeout + self.gossip.longest_round_trip()
+    }
+
     /// Whether a node is known to understand the messages about sharing.
     pub(crate) fn shares(&self, node: &NodeId) -> bool {
         let fixed = || self.gossip.member(node).and_then(|member| member.fixed);
@@ -97,8 +102,15 @@ impl Ctx<'_> {
     }
 }
 
-/// Converts a member to a placement candidate, if it is alive and its record is complete.
-pub(crate) fn as_candidate(member: Member<'_>) -> Option<CachedNode<'_, NodeId>> {
+/// Converts members to placement candidates, if they are alive and reachable and their records are complete.
+pub(crate) fn as_candidate<'a>(
+    gossip: &'a Gossip,
+) -> impl Fn(Member<'a>) -> Option<CachedNode<'a, NodeId>> + Copy {
+    |member| as_cached_node(member).filter(|known| gossip.has_route(&known.node))
+}
+
+/// Like [`as_candidate`], but also for a member that this node has no route to.
+pub(crate) fn as_cached_node(member: Member<'_>) -> Option<CachedNode<'_, NodeId>> {
     let fixed = member
         .fixed
         .filter(|_| member.state == MemberState::Alive)?;

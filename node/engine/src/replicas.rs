@@ -43,7 +43,7 @@ pub(crate) fn destinations<'a>(
         is_open && member.node != from && !spec.sharing.each_node
     });
     members
-        .filter_map(as_candidate)
+        .filter_map(as_candidate(gossip))
         .filter(move |known| could_ever(&need, &known.facts).is_ok())
 }
 

@@ -10,7 +10,7 @@ use starling_wire::NodeId;
 use starling_wire::jobs::{CandidateNode, JobMessage};
 use starling_wire::sharing::{Preemptible, SharingMessage};
 
-use crate::context::{Ctx, as_candidate};
+use crate::context::{Ctx, as_cached_node};
 use crate::demand::Demand;
 use crate::groups::{ONE_GROUP, Scouts, is_one_group, view_is_partial};
 use crate::versions::{knows_v5, knows_v6};
@@ -83,7 +83,7 @@ pub(crate) fn on_find(owner: NodeId, request: u64, need: &Need<'_>, tasks: u32, 
     let members = places(ctx)
         .into_iter()
         .filter_map(|node| gossip.member(&node));
-    let view: Vec<_> = members.filter_map(as_candidate).collect();
+    let view: Vec<_> = members.filter_map(as_cached_node).collect();
     let plan = best_of(need, tasks, &view, ctx);
     let best = plan.candidates.iter().take(plan.probes.min(MAX_OFFERED));
     let items = best.filter_map(|ranked| {
@@ -125,7 +125,7 @@ pub(crate) fn on_find_victims(
     let (gossip, need) = (ctx.gossip, demand.need());
     let members = places(ctx)
         .into_iter()
-        .filter_map(|node| as_candidate(gossip.member(&node)?));
+        .filter_map(|node| as_cached_node(gossip.member(&node)?));
     let able =
         members.filter(|known| !known.load.draining && could_ever(&need, &known.facts).is_ok());
     let costs = able.filter_map(|known| {

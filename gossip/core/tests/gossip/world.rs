@@ -138,7 +138,7 @@ impl World {
             nodes: Vec::new(),
             changes: Vec::new(),
             loss: 0.0,
-            delay: (200, 5_000),
+            delay: (200, 2_000),
             hidden: BTreeSet::new(),
             inputs_first: true,
             traffic: BTreeMap::new(),

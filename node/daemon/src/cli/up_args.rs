@@ -138,6 +138,14 @@ pub struct UpArgs {
     /// fresher
     #[arg(long, value_name = "BYTES", default_value = "4KiB", value_parser = starling_cli::values::gossip_budget)]
     pub gossip_budget: u32,
+    /// This node's traffic is paid for, as on a mobile link. It exchanges state once a minute, and its failure is
+    /// detected after a minute
+    #[arg(long)]
+    pub metered: bool,
+    /// Silence after which other nodes consider this node dead, and it them, from 3s to 10m [default: about 2s on a
+    /// wired LAN, else 15s to 1m]
+    #[arg(long, value_name = "TIME", value_parser = failure_timeout)]
+    pub failure_timeout: Option<Duration>,
     /// Maximum CPU time for contention probes, in percent of one core averaged over an hour; 0 disables them. They
     /// never run on battery
     #[arg(long, value_name = "PERCENT", default_value_t = 1.0, value_parser = starling_cli::values::percent)]
@@ -169,6 +177,13 @@ pub enum LogFormat {
     Text,
     /// One JSON object per line.
     Json,
+}
+
+fn failure_timeout(text: &str) -> Result<Duration, String> {
+    let range = Duration::from_secs(3)..=starling_gossip::MAX_FAILURE_TIMEOUT;
+    Some(starling_cli::values::duration(text)?)
+        .filter(|timeout| range.contains(timeout))
+        .ok_or_else(|| "expected 3s to 10m".to_owned())
 }
 
 fn label(text: &str) -> Result<(String, String), String> {

@@ -18,6 +18,7 @@ pub(super) fn node_static(
         .or_else(|| Some(facts.host_name.clone()).filter(|name| !name.is_empty()))
         .unwrap_or_else(|| "node".to_owned());
     let mut labels: std::collections::BTreeMap<_, _> = args.labels.iter().cloned().collect();
+    labels.extend(super::uplink::labels(args));
     for capability in Capability::ALL {
         labels.insert(capability.label.to_owned(), capability.value.to_owned());
     }

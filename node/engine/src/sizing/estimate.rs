@@ -84,7 +84,7 @@ pub(crate) fn possible_hosts<'a>(
 ) -> impl Iterator<Item = CachedNode<'a, NodeId>> {
     let mut need = need_of(spec);
     need.resources.cpu = spec.sizing.cpu.map_or(spec.need.cpu, |cpu| cpu.min);
-    let nodes = gossip.members().filter_map(as_candidate);
+    let nodes = gossip.members().filter_map(as_candidate(gossip));
     nodes.filter(move |node| !node.load.draining && could_ever(&need, &node.facts).is_ok())
 }
 

@@ -83,6 +83,16 @@ impl World {
         self.network.cut_one_way(&from, &to);
     }
 
+    /// Stalls the links of a machine, as Wi-Fi and mobile networks do. Their frames arrive afterwards.
+    pub fn stall(&mut self, node: NodeId, length: Duration) {
+        self.remark(&format!(
+            "fault: the links of {node:?} stall for {length:?}"
+        ));
+        if let Some(at) = self.machines.find(&node) {
+            self.network.stall(at, self.now + length);
+        }
+    }
+
     /// Heals all partitions.
     pub fn heal(&mut self) {
         self.remark("fault: partitions are healed");

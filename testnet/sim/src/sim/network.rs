@@ -49,6 +49,8 @@ pub struct Network {
     sent: Vec<Time>,
     /// Extra latency of each sender. Empty if there is none.
     late: Vec<Duration>,
+    /// The time until which the frames from and to each machine are held. Empty if none has stalled.
+    stalled: Vec<Time>,
 }
 
 impl Network {
@@ -66,6 +68,7 @@ impl Network {
             nat: vec![false; machines],
             sent: vec![Time::ZERO; machines],
             late: Vec::new(),
+            stalled: Vec::new(),
         }
     }
 
@@ -116,6 +119,12 @@ impl Network {
     pub(crate) fn delay(&mut self, machine: u32, by: Duration) {
         self.late.resize(self.links.len(), Duration::ZERO);
         self.late[machine as usize] = by;
+    }
+
+    /// Holds the frames from and to a machine until a time. TCP delivers them afterwards.
+    pub(crate) fn stall(&mut self, machine: u32, until: Time) {
+        self.stalled.resize(self.links.len(), Time::ZERO);
+        self.stalled[machine as usize] = until;
     }
 
     /// Whether frames pass from one machine to another.
@@ -193,11 +202,12 @@ impl Network {
             return [None, None];
         }
         let delay = self.one_way(from, to, rng);
-        let mut leaves = now;
+        let stalled = |machine: u32| self.stalled.get(machine as usize).copied();
+        let mut leaves = now.max(stalled(from).max(stalled(to)).unwrap_or_default());
         if let Some(rate) = self.bandwidth {
             let busy = &mut self.sent[from as usize];
             let micros = bytes as u64 * 1_000_000 / rate.max(1);
-            leaves = now.max(*busy) + Duration::from_micros(micros);
+            leaves = leaves.max(*busy) + Duration::from_micros(micros);
             *busy = leaves;
         }
         let overtakes = self.reordering > 0.0 && rng.random_bool(self.reordering);

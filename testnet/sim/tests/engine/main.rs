@@ -14,6 +14,7 @@ mod jobs;
 mod learned;
 mod maintenance;
 mod model;
+mod networks;
 mod owner_recovery;
 mod owners;
 mod partial_views;

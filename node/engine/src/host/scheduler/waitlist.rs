@@ -149,7 +149,7 @@ impl Host {
             let offer = Offer::new(
                 waiter.demand,
                 tasks.max(1),
-                ctx.now + ctx.config.probe_timeout,
+                ctx.reply_deadline(ctx.config.probe_timeout),
             );
             self.scheduler.offers.insert(waiter.owner, offer);
             free = self.capacity_for(None, priority, ctx);
@@ -241,7 +241,7 @@ impl Host {
             let offer = Offer::new(
                 waiter.demand,
                 MAX_OFFERED_TASKS,
-                ctx.now + ctx.config.probe_timeout,
+                ctx.reply_deadline(ctx.config.probe_timeout),
             );
             return self.scheduler.offers.insert(waiter.owner, offer);
         }

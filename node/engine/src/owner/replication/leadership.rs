@@ -212,7 +212,7 @@ impl Owner {
             .collect();
         let gone = |node: &NodeId| ctx.gossip.state(node).is_some_and(|state| !state.is_live());
         let awaited = others.iter().copied().filter(|node| !gone(node)).collect();
-        let resume = ctx.now + pause;
+        let resume = ctx.reply_deadline(pause);
         job.role = Role::acting(takeover, resume..resume + ctx.config.recovery, awaited);
         for other in &others {
             self.replication.send_record(*other, job);
@@ -260,7 +260,7 @@ impl Owner {
     fn schedule_stops(&mut self, tasks: Vec<TaskId>, ctx: &Ctx<'_>) {
         for id in tasks {
             self.timers
-                .set(ctx.now + ctx.config.takeover, Timer::Stopped(id));
+                .set(ctx.reply_deadline(ctx.config.takeover), Timer::Stopped(id));
         }
     }
 

@@ -268,7 +268,7 @@ impl Owner {
 
     /// Pauses a job's placement, because another owner may be about to act for it.
     pub(super) fn hold_placing(&mut self, id: JobId, ctx: &Ctx<'_>) {
-        let until = ctx.now + ctx.config.takeover;
+        let until = ctx.reply_deadline(ctx.config.takeover);
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
         };
@@ -286,6 +286,7 @@ fn is_able(member: &Member<'_>, ctx: &Ctx<'_>) -> bool {
     member.node != ctx.me
         && member.state == MemberState::Alive
         && member.fixed.is_some()
+        && ctx.gossip.has_route(&member.node)
         && !member.load.draining
 }
 

@@ -54,7 +54,7 @@ impl Owner {
     ) {
         if self.jobs.get(&id).is_some_and(|job| job.owners.len() > 1) {
             self.timers
-                .set(ctx.now + ctx.config.copy_wait, Timer::Submit(id));
+                .set(ctx.reply_deadline(ctx.config.copy_wait), Timer::Submit(id));
         }
         self.replication.submits.insert(id, request);
     }
@@ -112,7 +112,7 @@ impl Owner {
             return self.acknowledge(id, ctx);
         }
         self.timers
-            .set(ctx.now + ctx.config.copy_wait, Timer::Submit(id));
+            .set(ctx.reply_deadline(ctx.config.copy_wait), Timer::Submit(id));
         let late: Vec<NodeId> = job
             .owners
             .iter()

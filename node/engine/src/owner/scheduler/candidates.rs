@@ -117,7 +117,8 @@ pub(super) fn sample_view<'a>(
 ) -> Vec<CachedNode<'a, NodeId>> {
     let gossip = ctx.gossip;
     let now = ctx.now;
-    let usable = |member: Member<'a>| as_candidate(member).filter(|k| backoff.trusts(&k.node, now));
+    let usable =
+        |member: Member<'a>| as_candidate(gossip)(member).filter(|k| backoff.trusts(&k.node, now));
     if gossip.member_count() > MAX_UNSAMPLED {
         let start = NodeId(ctx.rng.random());
         let part = SAMPLE_SIZE.max(count as usize * 2);

@@ -323,7 +323,9 @@ impl Owner {
         if claim.tasks.is_empty() {
             return;
         }
-        if claim.tries < ctx.config.claim_tries {
+        // A stalled link delivers the claim later, so another claim would start the tasks twice.
+        let stall = ctx.gossip.failure_timeout(&claim.node).unwrap_or_default();
+        if claim.tries < ctx.config.claim_tries || ctx.config.resend * claim.tries < stall {
             claim.tries += 1;
             self.placer().send_claim(request, &claim, ctx);
             self.scheduler.claims.insert(request, claim);
@@ -350,7 +352,7 @@ impl Owner {
         let decision = first.and_then(|task| task.decision.as_ref());
         let found = decision.map_or(&[][..], |decision| &decision.candidates);
         let has_room = |node: &NodeId| {
-            let member = ctx.gossip.member(node).and_then(as_candidate);
+            let member = ctx.gossip.member(node).and_then(as_candidate(ctx.gossip));
             let feasible =
                 |known: CachedNode<'_, NodeId>| feasible(&need, &known.facts, &known.load);
             self.scheduler.backoff.trusts(node, ctx.now)

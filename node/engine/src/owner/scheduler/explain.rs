@@ -1,9 +1,16 @@
 //! The reasons of a placement, for `why`.
 
-use starling_placement::{Answer, Candidate, Decision, Fit, FitScore, Miss, Need, Verdict};
+use starling_placement::{
+    Answer, Candidate, Decision, Fit, FitScore, Miss, Need, Verdict, could_ever,
+};
 use starling_wire::{JobSpec, NodeId, Time};
 
 use super::round::Round;
+use crate::context::{Ctx, as_cached_node};
+use crate::demand::need_of;
+
+/// Maximum number of nodes that are named as having no route.
+const MAX_NAMED: usize = 3;
 
 /// Describes the node that a task waits for when no known node is eligible.
 pub(super) const fn describe_node(spec: &JobSpec) -> &'static str {
@@ -13,6 +20,24 @@ pub(super) const fn describe_node(spec: &JobSpec) -> &'static str {
         "a node that can run containers, meets the constraints and accepts tasks"
     } else {
         "a node that meets the constraints and accepts tasks"
+    }
+}
+
+/// Names the nodes that could run a job's tasks if this node could reach them. Empty if there are none.
+pub(super) fn describe_missing_routes(spec: &JobSpec, ctx: &Ctx<'_>) -> String {
+    let (need, gossip) = (need_of(spec), ctx.gossip);
+    let unreachable = gossip.members().filter(|it| !gossip.has_route(&it.node));
+    let names = unreachable.filter_map(|member| {
+        could_ever(&need, &as_cached_node(member)?.facts).ok()?;
+        Some(member.fixed?.name.as_str())
+    });
+    match names.take(MAX_NAMED).collect::<Vec<_>>()[..] {
+        [] => String::new(),
+        ref names => format!(
+            "; there is no route from {} to {}",
+            gossip.my_fixed().name,
+            names.join(", ")
+        ),
     }
 }
 

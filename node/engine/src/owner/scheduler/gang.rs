@@ -128,7 +128,7 @@ impl Placer<'_> {
         let nodes = self.hosts_for(job, usize::MAX, ctx);
         let known = nodes
             .into_iter()
-            .filter_map(|node| as_candidate(ctx.gossip.member(&node)?));
+            .filter_map(|node| as_candidate(ctx.gossip)(ctx.gossip.member(&node)?));
         let hosts = known.map(|known| {
             let hold = holds.get(&known.node);
             let state = hold.and_then(|(_, hold)| hold.state);
@@ -272,7 +272,8 @@ impl Placer<'_> {
         let holds = self.scheduler.holds.of_job(key.job);
         // The first answers would otherwise get all members.
         let is_awaited = holds.clone().any(|(_, hold)| {
-            hold.state.is_none() && hold.is_younger(ctx.config.probe_timeout, ctx.now)
+            let timeout = ctx.config.probe_timeout + ctx.gossip.longest_round_trip();
+            hold.state.is_none() && hold.is_younger(timeout, ctx.now)
         });
         let holds = holds.filter_map(|(key, hold)| Some((*key, hold.confirmed()?, hold.tasks)));
         if is_awaited

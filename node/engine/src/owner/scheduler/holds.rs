@@ -101,7 +101,10 @@ impl Placer<'_> {
     /// The nodes on which a job could have a hold, starting at a random one.
     pub(super) fn hosts_for(&self, job: &Job, most: usize, ctx: &mut Ctx<'_>) -> Vec<NodeId> {
         let start = NodeId(ctx.rng.random());
-        let members = ctx.gossip.members_from(&start).filter_map(as_candidate);
+        let members = ctx
+            .gossip
+            .members_from(&start)
+            .filter_map(as_candidate(ctx.gossip));
         let open = members
             .filter(|known| !known.load.draining)
             .map(|known| known.node);

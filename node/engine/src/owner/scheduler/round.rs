@@ -162,7 +162,7 @@ impl Placer<'_> {
             asked: asked.map(|candidate| candidate.node).collect(),
             plan,
             is_asked,
-            deadline: ctx.now + ctx.config.probe_timeout,
+            deadline: ctx.reply_deadline(ctx.config.probe_timeout),
             answers: BTreeMap::new(),
             reasons: BTreeMap::new(),
             port_conflicts: waits_at,
@@ -255,7 +255,7 @@ impl Placer<'_> {
     ) -> Vec<CachedNode<'a, NodeId>> {
         let gossip = ctx.gossip;
         let members = places.iter().filter_map(|node| gossip.member(node));
-        let members = members.filter_map(as_candidate);
+        let members = members.filter_map(as_candidate(gossip));
         let mut view: Vec<_> = members
             .filter(|known| self.scheduler.backoff.trusts(&known.node, ctx.now))
             .collect();
@@ -504,7 +504,7 @@ impl Placer<'_> {
             return false;
         }
         let demand = job.demand();
-        round.deadline = ctx.now + ctx.config.probe_timeout;
+        round.deadline = ctx.reply_deadline(ctx.config.probe_timeout);
         self.timers.set(round.deadline, Timer::Round(request));
         self.counters.probes += more.len() as u64;
         for node in more {
@@ -534,7 +534,9 @@ impl Placer<'_> {
         } else {
             describe_capacity(&job.spec)
         };
-        let text = self.describe_binding(&job.spec, text, ctx) + &self.describe_holds(key.job, ctx);
+        let text = self.describe_binding(&job.spec, text, ctx)
+            + &self.describe_holds(key.job, ctx)
+            + &explain::describe_missing_routes(&job.spec, ctx);
         if let Some(job) = self.jobs.get_mut(&key.job) {
             job.waits = Some((decision, text));
         }

@@ -99,7 +99,7 @@ impl Placer<'_> {
         };
         self.ask_scouts(request, search, spec, &scouts, ctx);
         if self.scheduler.searches.contains_key(&request) {
-            let deadline = ctx.now + ctx.config.probe_timeout;
+            let deadline = ctx.reply_deadline(ctx.config.probe_timeout);
             self.timers.set(deadline, Timer::Search(request));
         }
         true
@@ -200,7 +200,12 @@ impl Placer<'_> {
             let Search {
                 key, mut places, ..
             } = search;
-            places.retain(|node| ctx.gossip.member(node).and_then(as_candidate).is_some());
+            places.retain(|node| {
+                ctx.gossip
+                    .member(node)
+                    .and_then(as_candidate(ctx.gossip))
+                    .is_some()
+            });
             let places = Some(&places).filter(|places| !places.is_empty());
             self.plan_round(request, key, places, ctx);
         }
@@ -242,7 +247,7 @@ pub(super) fn draw_scouts(
     for _ in 0..wanted * DRAWS {
         let start = NodeId(ctx.rng.random());
         let able = || {
-            let members = gossip.members_from(&start).filter_map(as_candidate);
+            let members = gossip.members_from(&start).filter_map(as_candidate(gossip));
             members.filter(|member| could_ever(need, &member.facts).is_ok())
         };
         let roomy = able().find(|member| feasible(need, &member.facts, &member.load).is_ok());

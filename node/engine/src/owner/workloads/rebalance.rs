@@ -161,7 +161,7 @@ impl Owner {
             return Default::default();
         };
         let need = need_of(&job.spec);
-        let nodes = gossip.members().filter_map(as_candidate);
+        let nodes = gossip.members().filter_map(as_candidate(gossip));
         let nodes: Vec<_> = nodes
             .filter(|it| !it.load.draining && could_ever(&need, &it.facts).is_ok())
             .collect();
