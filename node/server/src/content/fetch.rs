@@ -24,7 +24,7 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum number of holders tried per round.
 const MAX_HOLDERS: usize = 64;
 /// Maximum number of parallel requests of one download. All downloads together stay below the limit of calls to a peer.
-const STREAMS: u32 = 12;
+const STREAMS: usize = 12;
 /// The bytes that the multiplexer lets one request carry per round trip.
 const STREAM_WINDOW: u32 = 256 << 10;
 /// For fewer missing bytes, looking for a nearer node costs more time than it saves.
@@ -282,8 +282,11 @@ impl Contents {
         let mut requests = FuturesUnordered::new();
         let mut in_flight = 0;
         loop {
-            let most = request_size(window.bytes());
-            while requests.len() < STREAMS as usize && in_flight + most <= window.bytes() {
+            // Many small requests keep a long link busy while some wait for their first byte. Each needs its own chunk.
+            let partial = idle.iter().filter(|stream| !stream.is_complete()).count();
+            let streams = (requests.len() + partial + pending.len()).clamp(1, STREAMS);
+            let most = MIN_WINDOW.max(window.bytes() / streams as u32);
+            while requests.len() < STREAMS && in_flight + most <= window.bytes() {
                 // Finish partial chunks first, because they are lost if the holder fails.
                 idle.sort_by_key(|stream| !stream.is_complete());
                 let mut stream = idle.pop().unwrap_or_default();
@@ -349,12 +352,6 @@ impl Contents {
         let done = tokio::task::spawn_blocking(move || work(store)).await;
         Ok(done.map_err(|error| HolderError::Holder(error.to_string()))??)
     }
-}
-
-/// The size of one request: a quarter of the window, and more than a stream's window only if all streams are in use.
-fn request_size(window: u32) -> u32 {
-    let quarter = (window / 4).clamp(MIN_WINDOW, STREAM_WINDOW);
-    quarter.max(window / STREAMS)
 }
 
 fn size(chunks: &[Chunk]) -> u64 {

@@ -39,17 +39,17 @@ impl Window {
     pub(super) fn measure(&mut self, round_trip: Duration) -> Duration {
         let base = self.base.get_or_insert(round_trip);
         *base = round_trip.min(*base);
-        let delay = round_trip - *base;
         // A delay that persists at the smallest window has another cause, such as a longer route.
         if self.bytes == MIN_WINDOW {
-            *base += delay / 32;
+            *base += (round_trip - *base) / 32;
         }
-        delay
+        self.delay_of(round_trip)
     }
 
-    /// The queueing delay of a round trip that is not recorded.
+    /// The queueing delay of a round trip that is not recorded. Half of the base is not counted, because TCP spreads a
+    /// burst over that time even on an empty link.
     pub(super) fn delay_of(&self, round_trip: Duration) -> Duration {
-        round_trip.saturating_sub(self.base.unwrap_or(round_trip))
+        round_trip.saturating_sub(self.base.unwrap_or(round_trip) * 3 / 2)
     }
 
     /// Adapts the window after `bytes` were delivered with this queueing delay.
@@ -57,6 +57,8 @@ impl Window {
         self.is_slow_start &= delay < TARGET_DELAY / 2;
         let gain = if self.is_slow_start {
             1.0
+        } else if delay.is_zero() {
+            0.25
         } else {
             // Each round trip corrects half of the error. A full correction would oscillate, because it acts late.
             let error = TARGET_DELAY.as_secs_f64() - delay.as_secs_f64();
@@ -89,7 +91,8 @@ mod tests {
         for rate in [125e3, 1.25e6, 12.5e6] {
             for round_trip in [0.001, 0.03, 0.16, 0.6] {
                 let queue = run(&mut Window::default(), rate, round_trip, 30);
-                assert!((0.0..0.2).contains(&queue), "{rate} {round_trip}: {queue}");
+                let short = 0.0..0.2 + round_trip / 2.0;
+                assert!(short.contains(&queue), "{rate} {round_trip}: {queue}");
             }
         }
     }
@@ -101,6 +104,6 @@ mod tests {
         let queue = run(&mut window, 125e3, 0.03, 8);
         assert!((0.0..0.2).contains(&queue), "{queue}");
         let queue = run(&mut window, 125e3, 0.2, 300);
-        assert!(window.bytes() > MIN_WINDOW && queue < 0.2, "{queue}");
+        assert!(window.bytes() > MIN_WINDOW && queue < 0.3, "{queue}");
     }
 }

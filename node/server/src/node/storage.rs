@@ -196,8 +196,8 @@ fn check(path: &Path, must_write: bool) -> std::io::Result<()> {
     let _ = std::fs::remove_file(path);
     // A full, read-only or missing disk fails the write even without a sync.
     let mut file = std::fs::File::create(path)?;
-    let written = file.write_all(&TRIAL);
-    written.and(file.set_len(0))
+    file.write_all(&TRIAL)?;
+    file.set_len(0)
 }
 
 /// Whether the test file can be opened for writing, and its file system has free blocks and inodes. The mount flags are
