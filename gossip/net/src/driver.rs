@@ -100,7 +100,7 @@ pub(crate) struct Driver {
     pub(crate) stats: Arc<Counters>,
     pub(crate) published: Arc<Published>,
     /// All addresses that we listen on, except those at relays.
-    pub(crate) listen_addrs: Vec<Multiaddr>,
+    listen_addrs: Vec<Multiaddr>,
     /// The interfaces at the last change of `listen_addrs`.
     pub(crate) interfaces: Interfaces,
     pub(crate) reservations: Vec<Reservation>,

@@ -1,5 +1,6 @@
 //! Streams that fail when their connection closes. The multiplexer notifies its streams when the peer or an error
-//! closes the connection, but not when this side does, so a reader would otherwise wait forever.
+//! closes the connection, but not when this side does, so a reader would otherwise wait forever. That includes
+//! libp2p's relay, which would leave the other half of a circuit open.
 
 use std::fmt;
 use std::io;
@@ -8,9 +9,10 @@ use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 use futures::{AsyncRead, AsyncWrite, FutureExt};
+use libp2p::core::muxing::{StreamMuxer, StreamMuxerEvent, StreamMuxerExt};
 use tokio::sync::watch;
 
-/// Owned by a connection's handler. Dropping it ends the connection's streams.
+/// Owned by a connection's handler or multiplexer. Dropping it ends the connection's streams.
 #[derive(Debug)]
 pub(crate) struct ConnectionGuard(watch::Sender<()>);
 
@@ -27,7 +29,7 @@ impl ConnectionGuard {
     }
 
     /// Ties a stream to this connection.
-    pub(crate) fn attach(&self, inner: libp2p::Stream) -> Stream {
+    pub(crate) fn attach<S>(&self, inner: S) -> Stream<S> {
         let mut guard = self.0.subscribe();
         let gone = async move { while guard.changed().await.is_ok() {} };
         Stream {
@@ -37,9 +39,58 @@ impl ConnectionGuard {
     }
 }
 
+/// A multiplexer that guards all its streams, including those that libp2p's own protocols open.
+pub(crate) struct GuardedMuxer<M> {
+    inner: M,
+    guard: ConnectionGuard,
+}
+
+impl<M> GuardedMuxer<M> {
+    pub(crate) fn new(inner: M) -> Self {
+        let guard = ConnectionGuard::default();
+        Self { inner, guard }
+    }
+}
+
+impl<M: StreamMuxer<Substream: Unpin> + Unpin> StreamMuxer for GuardedMuxer<M> {
+    type Substream = Stream<M::Substream>;
+    type Error = M::Error;
+
+    fn poll_inbound(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Self::Substream, M::Error>> {
+        self.inner
+            .poll_inbound_unpin(cx)
+            .map_ok(|stream| self.guard.attach(stream))
+    }
+
+    fn poll_outbound(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Self::Substream, M::Error>> {
+        self.inner
+            .poll_outbound_unpin(cx)
+            .map_ok(|stream| self.guard.attach(stream))
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), M::Error>> {
+        // End the streams now, because closing can block on a dead network.
+        self.guard = ConnectionGuard::default();
+        self.inner.poll_close_unpin(cx)
+    }
+
+    fn poll(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<StreamMuxerEvent, M::Error>> {
+        self.inner.poll_unpin(cx)
+    }
+}
+
 /// A stream of a connection. Data that arrived before the connection closed can still be read.
-pub(crate) struct Stream {
-    inner: libp2p::Stream,
+pub(crate) struct Stream<S = libp2p::Stream> {
+    inner: S,
     /// Resolves when the connection closes. `None` afterwards.
     gone: Option<BoxFuture<'static, ()>>,
 }
@@ -50,7 +101,7 @@ impl fmt::Debug for Stream {
     }
 }
 
-impl Stream {
+impl<S> Stream<S> {
     /// Returns `outcome`, or an error if it is pending and the connection has closed.
     fn unless_gone<T>(
         &mut self,
@@ -73,7 +124,7 @@ impl Stream {
     }
 }
 
-impl AsyncRead for Stream {
+impl<S: AsyncRead + Unpin> AsyncRead for Stream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -84,7 +135,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Stream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

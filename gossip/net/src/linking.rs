@@ -34,9 +34,12 @@ impl Driver {
     ) {
         // Both ends dial a punched connection, and one of them takes the listener's role.
         let ours = matches!(endpoint, ConnectedPoint::Dialer { role_override, .. } if role_override.is_dialer());
-        let addr = addr::split_peer(endpoint.get_remote_address().clone())
-            .0
-            .to_string();
+        let addr = match endpoint.is_relayed() {
+            true => "a relay".to_owned(),
+            false => addr::split_peer(endpoint.get_remote_address().clone())
+                .0
+                .to_string(),
+        };
         if self.closing.is_some() {
             self.swarm.close_connection(connection);
             return;
@@ -264,7 +267,6 @@ impl Driver {
                     tracing::debug!(peer = %node.short(), "link down");
                     self.emit(NetEvent::Down { peer: node });
                     self.close_leftovers(node);
-                    self.close_circuits(node);
                 }
                 Act::Park => self.router.wait(node),
                 Act::Open(id) => {

@@ -125,7 +125,8 @@ impl Driver {
     /// Whether a peer that this node has dialed directly at `addr` should be its relay.
     pub(crate) fn candidate_at(&self, addr: &Multiaddr) -> Option<Candidate> {
         let ip = addr::socket(addr)?.ip();
-        (self.listen_addrs.is_empty() || !self.interfaces.is_on_link(ip)).then_some(Candidate {
+        let has_no_address = self.published.lock().interfaces.is_empty();
+        (has_no_address || !self.interfaces.is_on_link(ip)).then_some(Candidate {
             public: addr::is_public(ip),
             attempts_left: RESERVE_ATTEMPTS,
         })
@@ -212,15 +213,6 @@ impl Driver {
         self.reservations
             .retain(|it| it.accepted || it.listener.is_some());
         self.wake_after(RESERVE_RETRY_DELAY, Wake::Reserve);
-    }
-
-    /// Closes the links through a relay whose own link is gone. Their streams would not notice (see `guard.rs`).
-    pub(crate) fn close_circuits(&mut self, relay: NodeId) {
-        let links = self.peers.values().flat_map(|peer| &peer.links);
-        let circuits = links.filter(|(_, link)| link.route == Route::Relayed(relay));
-        for connection in circuits.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.on_dead(connection, "the link to its relay was lost");
-        }
     }
 
     /// Retries the direct addresses while a relayed connection carries the link, and closes the connection once nothing

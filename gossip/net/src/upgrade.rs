@@ -18,6 +18,7 @@ use libp2p::core::upgrade::{
 use libp2p::identity::Keypair;
 use libp2p::{PeerId, Transport, noise, relay, tcp, yamux};
 
+use crate::guard::GuardedMuxer;
 use crate::{ClusterSecret, NetError};
 
 /// Timeout for opening a TCP connection, which takes one round trip.
@@ -152,7 +153,7 @@ where
         .authenticate(noise)
         .multiplex(yamux)
         .timeout(HANDSHAKE_TIMEOUT)
-        .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
+        .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(GuardedMuxer::new(muxer))))
         // The timeout's own type cannot be named for a downcast.
         .map_err(|error| match error {
             TransportTimeoutError::Timeout => {

@@ -19,10 +19,15 @@ async fn route(from: &Node, to: &Node) -> Option<Route> {
     peers.iter().find(|it| it.peer == to.id)?.route
 }
 
-/// Starts a node that accepts no connections, and waits until it has reserved at `relay`.
+/// Starts a node that accepts no connections.
 async fn behind(relay: &Node) -> Node {
     let listen = Vec::new();
-    let mut node = Node::with(NetConfig { listen, ..config() }).await;
+    reserved(NetConfig { listen, ..config() }, relay).await
+}
+
+/// Starts a node that publishes no address, and waits until it has reserved at `relay`.
+async fn reserved(config: NetConfig, relay: &Node) -> Node {
+    let mut node = Node::with(config).await;
     node.dial(relay);
     node.up(relay.id).await;
     let event = timeout(TEST_TIMEOUT, node.events.recv()).await.unwrap();
@@ -154,6 +159,36 @@ async fn a_relayed_link_ends_with_the_link_to_its_relay_and_can_be_made_again() 
         }
     };
     timeout(TEST_TIMEOUT, relinked).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_punched_connection_replaces_the_relay_without_losing_a_frame() {
+    let relay = Node::start().await;
+    // Only the relay's observation reveals their addresses.
+    let hidden = || NetConfig {
+        advertise_loopback: false,
+        ..config()
+    };
+    let (mut a, mut b) = (
+        reserved(hidden(), &relay).await,
+        reserved(hidden(), &relay).await,
+    );
+    a.dial(&b);
+    a.up(b.id).await;
+    b.up(a.id).await;
+    let punched = async {
+        while route(&a, &b).await != Some(Route::Punched)
+            || route(&b, &a).await == Some(Route::Relayed(relay.id))
+        {
+            a.net.send(b.id, false, b"during".to_vec());
+            b.frame(a.id, b"during").await;
+        }
+    };
+    timeout(TEST_TIMEOUT, punched).await.unwrap();
+    relay.net.shutdown().await;
+    b.down(relay.id).await;
+    a.net.send(b.id, false, b"after".to_vec());
+    b.frame(a.id, b"after").await;
 }
 
 #[tokio::test]
