@@ -8,6 +8,10 @@ use super::{Bounds, Requirement, cores, millis};
 const TOLERANCE: f64 = 0.01;
 /// Growth is divided among the tasks in this many parts.
 const PARTS: u32 = 8;
+/// A task is removed only if the others could grow in place to this multiple of the need, or if it has at most
+/// [`MUCH_SLOWER`] of the best task's speed. Growth takes no time, unlike a start.
+const HEADROOM: f64 = 2.0;
+const MUCH_SLOWER: f64 = 0.7;
 
 /// A task of a service, placed or not.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -250,6 +254,26 @@ impl Layout<'_> {
         (wanted.saturating_sub(count), size)
     }
 
+    /// The capacity that the other replicas could reach by growing in place.
+    fn most_without(&self, at: usize) -> f64 {
+        let mut others = Layout {
+            replicas: self.replicas.clone(),
+            ..*self
+        };
+        let removed = others.replicas.remove(at);
+        for beside in others
+            .replicas
+            .iter_mut()
+            .filter(|it| it.host == removed.host)
+        {
+            beside.spare = beside.spare.saturating_add(removed.size);
+        }
+        for at in 0..others.replicas.len() {
+            others.enlarge(at, u32::MAX);
+        }
+        others.capacity()
+    }
+
     /// Gives back capacity above `peak`, slowest node first. Returns the position of a replica to remove.
     fn shrink(&mut self, peak: f64) -> Option<usize> {
         for at in 0..self.replicas.len() {
@@ -258,17 +282,24 @@ impl Layout<'_> {
         }
         let capacity = self.capacity();
         let surplus = capacity - (1.0 + TOLERANCE) * peak;
-        let has_spare_task = self.replicas.len() > self.limits.count.min as usize;
         let replicas = self.replicas.iter().enumerate();
-        let (at, &Replica { size, speed, .. }) = if has_spare_task {
-            replicas.min_by_key(|(at, it)| (it.speed > 0.0, it.rank(), it.size, Reverse(*at)))?
-        } else {
-            // The remaining tasks stay similar, so that the loss of one costs less.
-            let able =
-                replicas.filter(|(_, it)| it.speed > 0.0 && it.size > self.smallest(it.speed));
-            able.min_by_key(|(_, it)| (it.rank(), Reverse(it.size)))?
-        };
-        if has_spare_task && self.worth(size, speed) <= surplus {
+        let has_spare_task = self.replicas.len() > self.limits.count.min as usize;
+        let worst = replicas
+            .clone()
+            .filter(|_| has_spare_task)
+            .min_by_key(|(at, it)| (it.speed > 0.0, it.rank(), it.size, Reverse(*at)));
+        // The remaining tasks stay similar, so that the loss of one costs less.
+        let largest = replicas
+            .filter(|(_, it)| it.speed > 0.0 && it.size > self.smallest(it.speed))
+            .min_by_key(|(_, it)| (it.rank(), Reverse(it.size)));
+        let fastest = self.replicas.iter().map(|it| it.speed).fold(0.0, f64::max);
+        let leaving = worst.filter(|(at, it)| {
+            it.speed <= MUCH_SLOWER * fastest
+                || largest.is_none()
+                || self.most_without(*at) >= HEADROOM * peak
+        });
+        let (at, &Replica { size, speed, .. }) = leaving.or(largest)?;
+        if leaving.is_some() && self.worth(size, speed) <= surplus {
             return Some(at);
         }
         if surplus > (2.0 * TOLERANCE * capacity).max(self.worth(20, speed)) {
@@ -354,6 +385,14 @@ mod tests {
             (change.sizes, change.added, change.added_size),
             (vec![1_000, 1_000], 1, 1_000)
         );
+    }
+
+    #[test]
+    fn a_task_is_kept_while_the_others_have_no_room_to_double() {
+        let change = |spare| adjust(&replicas(&[(1_000, spare, 1.0); 3]), &need(1.8), &LIMITS);
+        assert_eq!(change(1_000).removed, Some(2));
+        let kept = change(500);
+        assert_eq!((kept.removed, kept.sizes), (None, vec![500, 1_000, 1_000]));
     }
 
     #[test]

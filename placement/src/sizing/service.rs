@@ -10,8 +10,11 @@ const HOLD_STEPS: usize = 30;
 /// Time constants of the averages of the arrival rate and of the cost of a request, in seconds.
 const RATE_MEMORY: f64 = 15.0;
 const COST_MEMORY: f64 = 60.0;
+/// A rise of the rate is looked for in this many steps, and must exceed this many standard deviations.
+const RISE_STEPS: usize = 5;
+const RISE_SIGMAS: f64 = 3.6;
 /// Seconds in which overdue requests are to be worked off.
-const CATCH_UP: f64 = 10.0;
+const CATCH_UP: f64 = 3.0;
 /// A window ends when it has this many seconds and requests, or after [`MAX_WINDOW`] seconds.
 const MIN_WINDOW: f64 = 10.0;
 const MIN_REQUESTS: f64 = 20.0;
@@ -22,7 +25,8 @@ const MARGIN_STEP: f64 = 0.15;
 /// that it settles where about this share is slow, before windows are missed.
 const MARGIN_DECAY: f64 = 0.004;
 /// A margin above this falls faster while no request is slow.
-const USUAL_MARGIN: f64 = 0.9;
+const USUAL_MARGIN: f64 = 0.6;
+const FIRST_MARGIN: f64 = 1.3;
 const MIN_MARGIN: f64 = 0.3;
 const MAX_MARGIN: f64 = 4.0;
 /// Number of missed windows with ample capacity after which more CPU is known not to help.
@@ -139,8 +143,8 @@ pub struct ServiceController {
     /// The tuning of the last window that was met.
     proven: Tuning,
     rate: f64,
-    /// The arrivals of the previous period.
-    arrived: Option<f64>,
+    /// The arrivals of the last periods, newest first, each with the rate before it.
+    arrivals: VecDeque<(f64, f64)>,
     /// Decaying sums of CPU seconds on the fastest platform, and of answered requests.
     work: f64,
     done: f64,
@@ -159,7 +163,7 @@ impl ServiceController {
     /// A controller that continues with an earlier tuning. A margin of 0 is replaced by the initial one.
     pub fn new(goal: Goal, mut tuning: Tuning) -> Self {
         if tuning.margin == 0.0 && matches!(goal, Goal::Latency(_)) {
-            tuning.margin = 1.5;
+            tuning.margin = FIRST_MARGIN;
         }
         tuning.margin = tuning.margin.clamp(MIN_MARGIN, MAX_MARGIN);
         let done = tuning.cost.map_or(0.0, |_| MIN_REQUESTS);
@@ -168,7 +172,7 @@ impl ServiceController {
             tuning,
             proven: tuning,
             rate: 0.0,
-            arrived: None,
+            arrivals: VecDeque::new(),
             work: done * tuning.cost.unwrap_or(0.0),
             done,
             recent: BTreeMap::new(),
@@ -260,18 +264,26 @@ impl ServiceController {
         self.requirement(overdue, if is_idle { work } else { 0.0 })
     }
 
-    /// A moving average, which the last two periods replace if chance cannot explain their arrivals.
+    /// A moving average. If chance cannot explain the arrivals of the last periods, their mean replaces it.
     fn follow_rate(&mut self, arrived: f64) {
-        let before = self.arrived.replace(arrived);
-        let (span, count) =
-            before.map_or((PERIOD, arrived), |before| (2.0 * PERIOD, before + arrived));
-        self.rate += (arrived / PERIOD - self.rate) * PERIOD / RATE_MEMORY;
-        let expected = self.rate * span;
         if let Goal::Rate(rate) = self.goal {
             self.rate = rate;
-        } else if count > expected + 3.0 * libm::sqrt(expected) {
-            self.rate = count / span;
+            return;
         }
+        self.arrivals.truncate(RISE_STEPS - 1);
+        self.arrivals.push_front((arrived, self.rate));
+        self.rate += (arrived / PERIOD - self.rate) * PERIOD / RATE_MEMORY;
+        // The most likely start of a rise is the one with the most significant excess.
+        let (mut count, mut span, mut excess, mut rate) = (0.0, 0.0, RISE_SIGMAS, 0.0);
+        for (arrived, before) in &self.arrivals {
+            (count, span) = (count + arrived, span + PERIOD);
+            // The square root of a Poisson count has a standard deviation of one half.
+            let sigmas = 2.0 * (libm::sqrt(count) - libm::sqrt(before * span));
+            if sigmas > excess {
+                (excess, rate) = (sigmas, count / span);
+            }
+        }
+        self.rate = self.rate.max(rate);
     }
 
     /// A task that falls behind for three periods and leaves its cores idle cannot use more than it does.
@@ -444,16 +456,23 @@ mod tests {
     fn a_burst_counts_at_once_and_is_held_for_a_minute() {
         let mut controller = steady();
         let usual = controller.step(&period(20.0, 20.0, 0.0));
-        assert!((usual.cores - 2.38).abs() < 0.02, "{usual:?}");
+        assert!((usual.cores - 2.11).abs() < 0.02, "{usual:?}");
         controller.step(&period(60.0, 60.0, 0.0));
         assert!((controller.step(&period(60.0, 60.0, 0.0)).load - 3.0).abs() < 1e-6);
         let later = controller.step(&period(20.0, 20.0, 0.0));
         assert!(
-            later.peak.is_some_and(|(cores, _)| cores > 5.0),
+            later.peak.is_some_and(|(cores, _)| cores > 4.8),
             "{later:?}"
         );
         controller.interrupt();
         assert_eq!(controller.step(&period(20.0, 20.0, 0.0)).peak, None);
+    }
+
+    #[test]
+    fn a_rise_by_two_thirds_is_followed_within_six_seconds() {
+        let mut controller = steady();
+        let rates = [(); 3].map(|()| controller.step(&period(33.0, 33.0, 0.0)).rate);
+        assert!(rates[0] < 11.0 && rates[2] > 16.0, "{rates:?}");
     }
 
     #[test]
@@ -477,7 +496,7 @@ mod tests {
             assert_eq!(controller.missed_for(), Some(0.0));
             controller.tuning().margin
         });
-        assert!(margins[0] < 1.3 && margins[1] > 1.6, "{margins:?}");
+        assert!(margins[0] < 1.0 && margins[1] > 1.4, "{margins:?}");
     }
 
     #[test]
