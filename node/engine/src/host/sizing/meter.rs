@@ -65,8 +65,8 @@ pub(super) struct Inflow {
 }
 
 impl Inflow {
-    /// Adds a node's report. Unless the start of the task was seen, a node's first report is only a baseline.
-    pub(super) fn add(&mut self, from: NodeId, traffic: &Traffic, has_seen_start: bool, now: Time) {
+    /// Adds a node's report. Unless the `start` of the task was seen, a node's first report is only a baseline.
+    pub(super) fn add(&mut self, from: NodeId, traffic: &Traffic, start: Option<Time>, now: Time) {
         if self.sources.len() == MAX_SOURCES && !self.sources.contains_key(&from) {
             return;
         }
@@ -81,16 +81,16 @@ impl Inflow {
         }) {
             return;
         }
-        let first = if has_seen_start {
-            RequestCounts::default()
-        } else {
-            traffic.counts
-        };
-        let before = self
-            .sources
-            .insert(from, (traffic.counts, now))
-            .map_or(first, |(counts, _)| counts);
-        self.total = self.total.plus(traffic.counts.since(before));
+        let first = start.map_or((traffic.counts, now), |at| (RequestCounts::default(), at));
+        let last = self.sources.insert(from, (traffic.counts, now));
+        let (before, at) = last.unwrap_or(first);
+        let mut new = traffic.counts.since(before);
+        if at + SOURCE_TIMEOUT <= now {
+            // The traffic of a long silence would look like a burst. It only shows that the task was not idle.
+            (new.arrived, new.done, new.slow) = (new.arrived.min(1), new.done.min(1), 0);
+            new.connections = new.connections.min(1);
+        }
+        self.total = self.total.plus(new);
         self.latencies.add(&traffic.latencies);
     }
 
@@ -299,13 +299,15 @@ mod tests {
             Traffic::new(task(1, 0), 1, counts, Latencies::default())
         };
         let mut inflow = Inflow::default();
-        inflow.add(A, &traffic(5, 1), true, at(0));
-        inflow.add(A, &traffic(5, 1), true, at(0));
-        inflow.add(ME, &traffic(900, 0), false, at(5));
-        inflow.add(ME, &traffic(902, 2), false, at(6));
+        inflow.add(A, &traffic(5, 1), Some(at(0)), at(0));
+        inflow.add(A, &traffic(5, 1), Some(at(0)), at(0));
+        inflow.add(ME, &traffic(900, 0), None, at(5));
+        inflow.add(ME, &traffic(902, 2), None, at(6));
         let sums = [7, 13]
             .map(|second| inflow.counts(at(second)))
             .map(|it| (it.arrived, it.open));
         assert_eq!(sums, [(7, 3), (7, 2)]);
+        inflow.add(A, &traffic(605, 0), Some(at(0)), at(60));
+        assert_eq!(inflow.counts(at(60)).arrived, 8, "a silence is no burst");
     }
 }

@@ -39,11 +39,11 @@ impl Host {
     pub(crate) fn on_traffic(&mut self, from: NodeId, traffic: Vec<Traffic>, now: Time) {
         for traffic in traffic.into_iter().take(MAX_TASKS) {
             if let Some(held) = self.current(traffic.task, traffic.epoch) {
-                let has_seen_start = held.start.is_some();
+                let start = held.start.is_some().then_some(held.since);
                 held.usage
                     .get_or_insert_default()
                     .inflow
-                    .add(from, &traffic, has_seen_start, now);
+                    .add(from, &traffic, start, now);
             }
         }
     }
