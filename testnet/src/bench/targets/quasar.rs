@@ -12,7 +12,7 @@ use starling_testnet::truth::{Contention, Truth, log_normal};
 use starling_wire::{JobId, JobSpec};
 
 use super::Args;
-use super::cluster::{self, Cluster, FORMED, SLOW_GOSSIP, seconds};
+use super::cluster::{self, Cluster, seconds};
 use super::inputs::{log_uniform, random};
 use super::service::apps;
 use super::table::{Bound, STARLING, Table, Unit, mean, means, share};
@@ -26,6 +26,8 @@ const INGRESSES: usize = 2;
 const DEMAND: [f64; 3] = [0.4, 0.4, 0.1];
 /// The mean slowdown by interference that the ideal sizes allow for.
 const SLOWDOWN: f64 = 1.1;
+/// Seconds until every node knows all others, and the first job arrives.
+const FORMED: f64 = 120.0;
 /// Seconds during which jobs arrive. Services arrive in the first quarter, and run until the end.
 const ARRIVALS: f64 = 1_200.0;
 /// The range of a batch job's deadline, and of a best-effort job's run time, in seconds.
@@ -249,7 +251,6 @@ impl Experiment {
     fn run(&self, policy: Policy, args: &Args) -> Result<[f64; 7], String> {
         let mut options =
             cluster::options(self.truth.clone(), self.machines.iter().copied(), INGRESSES);
-        options.slow_gossip(SLOW_GOSSIP);
         if policy == Policy::Targets {
             // Quasar profiles each job before it places it, with about this error.
             options.know_classes(0.08, self.seed);
@@ -260,6 +261,10 @@ impl Experiment {
             ) = (false, false);
         }
         let mut cluster = Cluster::start(self.seed, options);
+        cluster.advance(FORMED);
+        if !cluster.world.is_formed() {
+            return Err(format!("the cluster did not form in {FORMED} s"));
+        }
         let steady = [FORMED + DURATIONS.end, FORMED + ARRIVALS];
         let (mut submitted, mut usage): (Vec<(JobId, f64)>, _) = (Vec::new(), Vec::new());
         for second in FORMED as u32..(steady[1] + 1.25 * DURATIONS.end) as u32 {
