@@ -7,6 +7,7 @@ mod contention;
 mod copied;
 mod faults;
 mod ordered;
+mod remote;
 mod run;
 mod services;
 mod sharing;
@@ -53,11 +54,13 @@ pub enum FaultProfile {
     Shared,
     /// Like `Stormy`, with drains, quotas and updates, while jobs with targets are resized, scaled and put to sleep.
     Targets,
+    /// Like `Stormy`, with stalls, in two sites that a slow link joins. Some machines are wireless or behind NAT.
+    Remote,
 }
 
 impl FaultProfile {
     /// All profiles.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Stormy,
         Self::Lethal,
         Self::Clear,
@@ -73,6 +76,7 @@ impl FaultProfile {
         Self::Copied,
         Self::Shared,
         Self::Targets,
+        Self::Remote,
     ];
 
     /// The name used on the command line.
@@ -93,6 +97,7 @@ impl FaultProfile {
             Self::Copied => "copied",
             Self::Shared => "shared",
             Self::Targets => "targets",
+            Self::Remote => "remote",
         }
     }
 

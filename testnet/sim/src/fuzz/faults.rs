@@ -18,6 +18,7 @@ impl Run {
         let most = match self.weather {
             FaultProfile::Orphaned => return self.runner_fault(node),
             FaultProfile::Worn => return self.disk_fault(node),
+            FaultProfile::Remote if self.rng.random_bool(0.4) => return self.stall(),
             FaultProfile::Clear | FaultProfile::Split | FaultProfile::Racked => 2,
             FaultProfile::Stormy
             | FaultProfile::Lethal
@@ -26,6 +27,7 @@ impl Run {
             | FaultProfile::Ordered
             | FaultProfile::Copied
             | FaultProfile::Shared
+            | FaultProfile::Remote
             | FaultProfile::Targets => 6,
             FaultProfile::Leased => 8,
             FaultProfile::Wild => 12,

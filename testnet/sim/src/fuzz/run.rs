@@ -10,7 +10,7 @@ use starling_placement::Resources;
 use starling_wire::job::Partition;
 use starling_wire::{JobId, JobSpec, NodeId, Outcome};
 
-use super::{FaultProfile, Seen, contention, sharing};
+use super::{FaultProfile, Seen, contention, remote, sharing};
 use crate::sim::{Condition, Options, Sink, World};
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
@@ -55,6 +55,7 @@ fn options(rng: &mut ChaCha12Rng, weather: FaultProfile) -> Options {
         | FaultProfile::Worn
         | FaultProfile::Updated
         | FaultProfile::Ordered
+        | FaultProfile::Remote
         | FaultProfile::Copied => rng.random_range(2..8),
         FaultProfile::Lethal | FaultProfile::Clear | FaultProfile::Shared => rng.random_range(3..8),
         FaultProfile::Targets => rng.random_range(3..6),
@@ -98,6 +99,9 @@ fn options(rng: &mut ChaCha12Rng, weather: FaultProfile) -> Options {
         // These runs are long, and most of their events would be gossip.
         options.slow_gossip(if rng.random_bool(0.2) { 1 } else { 3 });
     }
+    if weather == FaultProfile::Remote {
+        remote::equip(&mut options, rng);
+    }
     if weather == FaultProfile::Racked {
         for (index, machine) in options.machines.iter_mut().enumerate() {
             let rack = format!("rack{}", index % 3);
@@ -135,6 +139,9 @@ impl Run {
         }
         if weather.is_batched() && rng.random_bool(0.5) {
             world.busy = Duration::from_micros(rng.random_range(100..20_000));
+        }
+        if weather == FaultProfile::Remote {
+            remote::connect(&mut world, &mut rng);
         }
         world.run_until(10 * SECOND, World::is_formed);
         let nodes = world.nodes();
@@ -289,6 +296,9 @@ impl Run {
             }
         }
         self.boot(1.0);
+        if self.weather == FaultProfile::Remote {
+            self.restore_routes();
+        }
         if matches!(
             self.weather,
             FaultProfile::Wild | FaultProfile::Shared | FaultProfile::Targets

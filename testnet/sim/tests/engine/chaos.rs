@@ -66,6 +66,11 @@ fn services_are_sized_despite_faults() {
 }
 
 #[test]
+fn jobs_finish_across_slow_and_stalling_links() {
+    seeds(60).for_each(|seed| run(seed, FaultProfile::Remote));
+}
+
+#[test]
 fn one_version_of_a_service_is_left() {
     seeds(60).for_each(|seed| run(seed, FaultProfile::Updated));
 }
