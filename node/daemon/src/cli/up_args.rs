@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use starling_exec::Declaration;
+use starling_net::HostPort;
 use starling_placement::items::LABEL_PREFIX;
 use starling_server::notify::Target;
 
@@ -30,9 +31,14 @@ pub struct UpArgs {
     /// The node's name, also matched by the constraint `name` [default: the hostname]
     #[arg(long, value_name = "NAME", value_parser = starling_cli::values::node_name)]
     pub name: Option<String>,
-    /// Multiaddress on which to listen for other nodes; repeatable [default: /ip4/0.0.0.0/tcp/4310]
+    /// Multiaddress on which to listen for other nodes; repeatable [default: /ip4/0.0.0.0/tcp/4310, and
+    /// /ip6/::/tcp/4310 if the machine has IPv6]
     #[arg(long, value_name = "MULTIADDR")]
     pub listen: Vec<String>,
+    /// Host name or IP address at which other nodes reach this one, such as the public address of a cloud machine or
+    /// of a router that forwards a port; repeatable. The port defaults to the one that this node listens on
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub advertise: Vec<HostPort>,
     /// Join a cluster with this token. Other users can read it in the process list, so prefer `starling join` or
     /// --join-file
     #[arg(long, value_name = "TOKEN")]

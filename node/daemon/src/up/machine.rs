@@ -169,6 +169,14 @@ fn default_listen_addrs() -> Vec<String> {
     addrs
 }
 
+/// The first TCP port in these multiaddresses, other than 0.
+fn tcp_port(addrs: &[String]) -> Option<u16> {
+    let mut ports = addrs
+        .iter()
+        .filter_map(|addr| addr.split_once("/tcp/")?.1.parse().ok());
+    ports.find(|port| *port != 0)
+}
+
 async fn open_network(args: &UpArgs, admission: &Admission) -> Result<Network, CliError> {
     let listen: Vec<String> = if args.listen.is_empty() {
         default_listen_addrs()
@@ -188,6 +196,8 @@ async fn open_network(args: &UpArgs, admission: &Admission) -> Result<Network, C
     });
     let failed = |error| CliError::Other(format!("--listen: {}", report(&error)));
     let (net, events, calls) = opened.await.map_err(failed)?;
+    let port = tcp_port(&args.listen).or_else(|| tcp_port(&net.listen_addrs()));
+    net.advertise(&args.advertise, port.unwrap_or(DEFAULT_PORT));
     Ok(Network { net, events, calls })
 }
 

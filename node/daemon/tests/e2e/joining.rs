@@ -1,8 +1,9 @@
-//! `starling join` with addresses that have changed or that the token lacks.
+//! `up --advertise`, and `starling join` with addresses that have changed or that the token lacks.
 
 use std::fs;
 
 use starling_api::LinkRoute;
+use starling_core::token::Token;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::world::{SOON, World};
@@ -12,6 +13,19 @@ async fn token_file(world: &World, at: usize) -> String {
     let path = world.root().join("token");
     fs::write(&path, world.member(at).token().await.unwrap()).unwrap();
     path.display().to_string()
+}
+
+#[tokio::test]
+async fn a_token_has_the_advertised_addresses_after_that_of_the_interface() {
+    let world = World::with(1, &["--advertise", "localhost", "--advertise", "[::1]:1"]).await;
+    let token = Token::parse(&world.member(0).token().await.unwrap()).unwrap();
+    let addrs = &token.seeds[0].addrs;
+    let port = addrs[0].strip_prefix("/ip4/127.0.0.1/tcp/").unwrap();
+    assert_eq!(
+        addrs[1..],
+        [&format!("/dns/localhost/tcp/{port}"), "/ip6/::1/tcp/1"]
+    );
+    world.end().await;
 }
 
 #[tokio::test]
