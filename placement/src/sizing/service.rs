@@ -14,7 +14,7 @@ const COST_MEMORY: f64 = 60.0;
 const RISE_STEPS: usize = 5;
 const RISE_SIGMAS: f64 = 3.6;
 /// Seconds in which overdue requests are to be worked off.
-const CATCH_UP: f64 = 3.0;
+const CATCH_UP: f64 = 10.0;
 /// A window ends when it has this many seconds and requests, or after [`MAX_WINDOW`] seconds.
 const MIN_WINDOW: f64 = 10.0;
 const MIN_REQUESTS: f64 = 20.0;
