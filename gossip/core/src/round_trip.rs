@@ -11,7 +11,7 @@ const FAR_SAMPLES: u32 = 3;
 /// The interval after the first sample of a link. It doubles with each sample.
 const FIRST_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
-/// A sample counts as at most this many times the average, because a stall says nothing about the usual delay.
+/// A sample counts as at most this many times the average, because a stall is not the usual delay.
 const MAX_OUTLIER: u32 = 4;
 /// A node that returns within this time after it timed out was probably never down.
 const FALSE_DEATH_WINDOW: Duration = Duration::from_secs(60);
