@@ -11,7 +11,7 @@ use libp2p::swarm::{self, NetworkBehaviour, Swarm};
 use libp2p::{dcutr, identify, mdns, ping, relay};
 
 use crate::router::Router;
-use crate::{NetConfig, NetError, streams, upgrade};
+use crate::{NetConfig, NetError, Pings, streams, upgrade};
 
 /// Maximum number of connections per peer. Slow dials create one per address, and dead connections can linger.
 const MAX_CONNECTIONS_PER_PEER: u32 = 16;
@@ -38,7 +38,8 @@ const MAX_NEGOTIATING: usize = 64;
 pub(crate) struct Behaviour {
     limits: connection_limits::Behaviour,
     pub(crate) streams: streams::Behaviour,
-    ping: ping::Behaviour,
+    /// A peer stops its pings when it finds that they are not supported.
+    ping: Toggle<ping::Behaviour>,
     identify: identify::Behaviour,
     mdns: Toggle<mdns::tokio::Behaviour>,
     relay_server: relay::Behaviour,
@@ -50,6 +51,7 @@ pub(crate) struct Behaviour {
 pub(crate) fn swarm(
     key: &Keypair,
     config: &NetConfig,
+    pings: Pings,
     router: &Arc<Router>,
 ) -> Result<Swarm<Behaviour>, NetError> {
     let me = key.public().to_peer_id();
@@ -80,7 +82,9 @@ pub(crate) fn swarm(
     let behaviour = Behaviour {
         limits: connection_limits::Behaviour::new(limits),
         streams: streams::Behaviour::default(),
-        ping: ping::Behaviour::new(ping),
+        ping: (pings == Pings::Enabled)
+            .then(|| ping::Behaviour::new(ping))
+            .into(),
         identify: identify::Behaviour::new(identify),
         mdns: mdns.into(),
         relay_server: crate::relay::server(me, router),

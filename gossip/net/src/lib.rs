@@ -62,7 +62,7 @@ pub use config::{NetConfig, NetEvent, PeerStatus, Route};
 pub use error::NetError;
 pub use host::{HostPort, HostPortError};
 pub use link::MAX_FRAME;
-pub use net::{Net, start};
+pub use net::{Net, Pings, start, start_with};
 pub use outbox::OUTBOX_CAP;
 pub use secret::{ClusterId, ClusterSecret};
 pub use stats::{ClassStats, NetStats};

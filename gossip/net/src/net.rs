@@ -48,13 +48,31 @@ pub struct Net {
 pub async fn start(
     config: NetConfig,
 ) -> Result<(Net, mpsc::Receiver<NetEvent>, mpsc::Receiver<IncomingCall>), NetError> {
+    start_with(config, Pings::Enabled).await
+}
+
+/// Whether connections are pinged, which measures them and closes those that have failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Pings {
+    /// Both ends ping every 15 s.
+    Enabled,
+    /// Neither end pings, so an idle connection causes no traffic. The application must detect failed links.
+    Disabled,
+}
+
+/// Like [`start`], with a choice of pings.
+pub async fn start_with(
+    config: NetConfig,
+    pings: Pings,
+) -> Result<(Net, mpsc::Receiver<NetEvent>, mpsc::Receiver<IncomingCall>), NetError> {
     let key = Keypair::ed25519_from_bytes(config.key_seed)
         .map_err(|error| NetError::Key(error.to_string()))?;
     let me = addr::node_of(&key.public().to_peer_id())
         .ok_or_else(|| NetError::Key("the key is not an Ed25519 key".into()))?;
     let stats = Arc::new(Counters::default());
     let router = Router::new(stats.clone());
-    let mut swarm = behaviour::swarm(&key, &config, &router)?;
+    let mut swarm = behaviour::swarm(&key, &config, pings, &router)?;
     let mut listeners = HashSet::new();
     for text in &config.listen {
         let addr = addr::parse(text)?;

@@ -260,7 +260,13 @@ mod tests {
         let (net, _events, _calls) = crate::start(config.clone()).await.unwrap();
         // A swarm without a driver connects but never proves a link, like a stranger on QUIC.
         let router = Router::new(Arc::default());
-        let mut swarm = behaviour::swarm(&Keypair::generate_ed25519(), &config, &router).unwrap();
+        let mut swarm = behaviour::swarm(
+            &Keypair::generate_ed25519(),
+            &config,
+            crate::Pings::Enabled,
+            &router,
+        )
+        .unwrap();
         let relay = Protocol::P2p(addr::peer_of(&net.node()).unwrap());
         let circuit = addr::parse(&net.listen_addrs()[0]).unwrap().with(relay);
         swarm.listen_on(circuit.with(Protocol::P2pCircuit)).unwrap();

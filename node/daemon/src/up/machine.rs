@@ -17,7 +17,7 @@ use starling_exec::sense::Sensor;
 use starling_exec::{ExecEvents, Executors};
 use starling_http::{HttpConfig, Listeners};
 use starling_ingress::IngressListeners;
-use starling_net::{ClusterSecret, IncomingCall, Net, NetConfig, NetEvent};
+use starling_net::{ClusterSecret, IncomingCall, Net, NetConfig, NetEvent, Pings};
 use starling_placement::Capability;
 use starling_probe::Board;
 use starling_server::node::conditions::Conditions;
@@ -186,14 +186,19 @@ async fn open_network(args: &UpArgs, admission: &Admission) -> Result<Network, C
     let loopback_only = listen
         .iter()
         .all(|a| a.contains("/127.0.0.1/") || a.contains("/::1/"));
-    let opened = starling_net::start(NetConfig {
+    let pings = match args.metered {
+        true => Pings::Disabled,
+        false => Pings::Enabled,
+    };
+    let config = NetConfig {
         key_seed: admission.key,
         secret: ClusterSecret::from_bytes(*admission.secret.as_bytes()),
         listen,
         mdns: !args.no_mdns && !loopback_only,
         advertise_loopback: args.advertise_loopback || loopback_only,
         agent: format!("starling/{}", env!("CARGO_PKG_VERSION")),
-    });
+    };
+    let opened = starling_net::start_with(config, pings);
     let failed = |error| CliError::Other(format!("--listen: {}", report(&error)));
     let (net, events, calls) = opened.await.map_err(failed)?;
     let port = tcp_port(&args.listen).or_else(|| tcp_port(&net.listen_addrs()));
