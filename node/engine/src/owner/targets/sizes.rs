@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use starling_placement::{Priority, Resources};
 use starling_wire::sizing::Calibration;
-use starling_wire::{JobId, JobSpec, PerformanceTarget, Time};
+use starling_wire::{JobId, JobSpec, PerformanceTarget, TaskId, Time};
 
 use super::Supervision;
 use super::service::calibration_with_knee;
 use crate::context::Ctx;
 use crate::job::Job;
 use crate::owner::Owner;
+use crate::replicas::is_service;
 use crate::sizing::estimate::{SizeColumn, estimate, possible_hosts};
 use crate::text;
 
@@ -126,6 +127,21 @@ impl Owner {
         spec.need = size;
         spec.set_sizing(spec.sizing.clone());
         self.placer().requeue(key, ctx);
+    }
+
+    /// A replica keeps its allowance when it is placed again, so it may be larger only as far as the quota lets it grow.
+    pub(in crate::owner) fn limit_replacement_size(&mut self, id: TaskId, ctx: &mut Ctx<'_>) {
+        let is_sized = |job: &&Job| job.is_resizable() && is_service(&job.spec);
+        let Some(job) = self.jobs.get(&id.job).filter(is_sized) else {
+            return;
+        };
+        // The task's epoch may already be that of its next placement.
+        let mut known = job.sizes.placements.range((id.index, 0)..(id.index + 1, 0));
+        let need = job.spec.need;
+        let size = known.next_back().map_or(need, |(_, size)| *size);
+        let budget = self.placer().growth_budget(id.job, ctx);
+        let excess = need.minus(&size).minus(&budget);
+        self.set_placement_size(id.job, need.minus(&excess), ctx);
     }
 
     /// Lets a replacement start with the typical size of the running tasks, and a waiting task with less if it then fits.

@@ -237,6 +237,7 @@ impl Owner {
 
     /// Returns a task to pending, and queues it after `pause`.
     pub(in crate::owner) fn reschedule(&mut self, id: TaskId, pause: Duration, ctx: &mut Ctx<'_>) {
+        self.limit_replacement_size(id, ctx);
         let Some(job) = self.jobs.get_mut(&id.job) else {
             return violated!("cannot reschedule {id}: unknown job");
         };
