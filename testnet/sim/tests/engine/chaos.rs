@@ -310,6 +310,20 @@ fn no_task_grows_while_a_quota_is_exceeded() {
     }
 }
 
+/// After a drain, a replica that had shrunk was replaced by one of its first size.
+#[test]
+fn a_replacement_does_not_exceed_the_quota() {
+    for seed in [5_259, 5_668] {
+        run(seed, FaultProfile::Targets);
+    }
+}
+
+/// A duplicate ran forever, because its host reported to a former owner that had deleted the job.
+#[test]
+fn a_former_owner_directs_hosts_to_the_new_owners() {
+    run(5_711, FaultProfile::Targets);
+}
+
 /// A host rounded a grant up to a minimum that had been raised, beyond the quota.
 #[test]
 fn a_raised_minimum_does_not_exceed_the_quota() {

@@ -504,6 +504,21 @@ impl Owner {
         self.announce_to(host, jobs.iter().copied(), ctx);
     }
 
+    /// Sends the new owners of a job that this node no longer owns to a host that still reports here.
+    pub(in crate::owner) fn redirect_moved(&self, host: NodeId, job: JobId, ctx: &mut Ctx<'_>) {
+        if let Some(moved) = self.replication.moved(job)
+            && let (Some(actor), Some(head)) = (moved.actor, &moved.head)
+        {
+            let item = Acting {
+                job,
+                term: moved.term,
+                actor,
+                owners: head.owners.clone(),
+            };
+            ctx.send(host, JobMessage::Acting(vec![item]));
+        }
+    }
+
     /// Checks for jobs whose acting owner has not been seen since this node started, or has lost the record.
     pub(in crate::owner) fn check_leaders(&mut self, ask: bool, ctx: &mut Ctx<'_>) {
         let held: Vec<JobId> = self

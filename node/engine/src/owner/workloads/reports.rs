@@ -36,12 +36,15 @@ impl Owner {
     ) {
         let mut noted = Vec::new();
         let mut halts = Vec::new();
-        let mut misdirected = BTreeSet::new();
+        let (mut misdirected, mut unknown) = (BTreeSet::new(), BTreeSet::new());
         for report in items.into_iter().take(MAX_TASKS) {
             let (task, epoch, known) = (report.task, report.epoch, report.noted);
             match self.jobs.get(&task.job) {
                 // The acting owner is gone: another owner may have the record, and copy it here.
-                None if heir && !self.replication.has_tombstone(task.job) => continue,
+                None if heir && !self.replication.has_tombstone(task.job) => {
+                    unknown.insert(task.job);
+                    continue;
+                }
                 // An end on record is confirmed by any owner, unless the acting one has to decide about it.
                 Some(job)
                     if job.actor != ctx.me
@@ -61,6 +64,9 @@ impl Owner {
                 Note::Halt => halts.push((task, epoch)),
                 Note::Wait => {}
             }
+        }
+        for id in unknown {
+            self.redirect_moved(from, id, ctx);
         }
         for id in &misdirected {
             self.watch_actor(*id, ctx);
