@@ -9,6 +9,10 @@ pub(super) const MIN_WINDOW: u32 = 8 << 10;
 const MAX_WINDOW: u32 = 32 << 20;
 /// The queueing delay at which a window stops growing. A fraction of the failure detector's ping timeout.
 pub(super) const TARGET_DELAY: Duration = Duration::from_millis(100);
+/// On a path with a shorter round trip than this, a window grows by at most this part of the delivered bytes. Fast
+/// growth gains little there, and the burst that a traffic shaper lets through would turn into a queue of the same size.
+const SHORT_PATH: Duration = Duration::from_millis(25);
+const SHORT_PATH_GAIN: f64 = 0.2;
 
 /// The number of bytes that may be in flight on one path.
 #[derive(Debug)]
@@ -65,6 +69,8 @@ impl Window {
             let round_trip = self.base.unwrap_or_default() + TARGET_DELAY;
             (error / round_trip.as_secs_f64() / 2.0).max(-0.75)
         };
+        let is_short = self.base.is_some_and(|base| base < SHORT_PATH);
+        let gain = gain.min(if is_short { SHORT_PATH_GAIN } else { 1.0 });
         let adapted = f64::from(self.bytes) + gain * f64::from(bytes);
         self.bytes = (adapted as u32).clamp(MIN_WINDOW, MAX_WINDOW);
     }
@@ -95,6 +101,16 @@ mod tests {
                 assert!(short.contains(&queue), "{rate} {round_trip}: {queue}");
             }
         }
+    }
+
+    #[test]
+    fn the_burst_of_a_traffic_shaper_leaves_a_small_window() {
+        let mut window = Window::default();
+        for _ in 0..(256 << 10) / MIN_WINDOW {
+            let delay = window.measure(Duration::from_millis(1));
+            window.adapt(MIN_WINDOW, delay);
+        }
+        assert!(window.bytes() < 64 << 10, "{window:?}");
     }
 
     #[test]
