@@ -2,6 +2,7 @@
 //! compare checksums when they connect.
 
 use rand::seq::IteratorRandom;
+use starling_gossip::{Member, MemberState};
 use starling_placement::Amounts;
 use starling_wire::sharing::{ProjectEntry, SharingMessage, UsageReport};
 use starling_wire::{NodeId, Time};
@@ -181,11 +182,16 @@ impl Engine {
         {
             return;
         }
-        let is_warm = self
-            .projects
-            .stable_since(&entry.name)
-            .is_some_and(|since| since + WARM_UP <= now);
         let gossip = &self.gossip;
+        // The successor of an owner behind a far link reports its tasks only after the long failure timeout.
+        let is_failing = |member: Member<'_>| {
+            let is_recent = member.state == MemberState::Dead && now < member.since + WARM_UP;
+            (is_recent || member.state == MemberState::Suspect)
+                && gossip.failure_timeout(&member.node).is_some()
+        };
+        let since = self.projects.stable_since(&entry.name);
+        let is_warm =
+            since.is_some_and(|since| since + WARM_UP <= now) && !gossip.members().any(is_failing);
         self.ledger.expire(
             |owner| gossip.state(owner).is_none_or(|state| state.is_live()),
             now,
