@@ -230,6 +230,8 @@ pub(crate) struct OwnAddrs {
     pub(crate) interfaces: Vec<String>,
     pub(crate) advertised: Vec<String>,
     pub(crate) circuits: Vec<String>,
+    /// Mapped addresses, each with the peer that has dialed it back.
+    pub(crate) observed: Vec<(NodeId, String)>,
 }
 
 impl Published {
@@ -237,13 +239,14 @@ impl Published {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All addresses. Peers try only the first eight, so further interfaces come last. One interface comes first,
-    /// because other programs take the first address for the one at which tasks listen.
+    /// All addresses. Peers try only the first eight, so further interfaces and observed addresses come last. One
+    /// interface comes first, because other programs take the first address for the one at which tasks listen.
     pub(crate) fn list(&self) -> Vec<String> {
         let own = self.lock();
         let (first, further) = own.interfaces.split_at(own.interfaces.len().min(1));
+        let observed: Vec<String> = own.observed.iter().map(|(_, it)| it.clone()).collect();
         let mut all = Vec::new();
-        for addr in [first, &own.advertised, &own.circuits, further].concat() {
+        for addr in [first, &own.advertised, &own.circuits, further, &observed].concat() {
             if !all.contains(&addr) {
                 all.push(addr);
             }

@@ -26,6 +26,10 @@ const MAX_PENDING: u32 = 256;
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Interval at which identify is repeated on a connection. Its content hardly changes, and libp2p's five minutes would
+/// be a large part of a metered node's traffic.
+const IDENTIFY_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+
 /// How long a connection stays open without streams. A link's stream keeps its connection open, so this closes the
 /// redundant one of two simultaneous connections once no call uses it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,6 +70,7 @@ pub(crate) fn swarm(
     // Addresses are shared only in signed records, because on QUIC identify runs before admission.
     let identify = identify::Config::new("/starling/1".into(), key.public())
         .with_agent_version(config.agent.clone())
+        .with_interval(IDENTIFY_INTERVAL)
         .with_hide_listen_addrs(true)
         .with_push_listen_addr_updates(false)
         .with_cache_size(0);

@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use libp2p::core::transport::ListenerId;
 use libp2p::swarm::{ConnectionId, Swarm, SwarmEvent};
-use libp2p::{Multiaddr, mdns, ping, relay};
+use libp2p::{Multiaddr, identify, mdns, ping, relay};
 use starling_types::NodeId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -26,7 +26,7 @@ use crate::relay::Reservation;
 use crate::router::Router;
 use crate::stats::Counters;
 use crate::streams::Opened;
-use crate::{NetEvent, PeerStatus, addr, refusal};
+use crate::{NetEvent, PeerStatus, Pings, addr, dial_back, refusal};
 
 /// Capacity of the link report channel. A link blocks while it is full.
 const REPORT_CAPACITY: usize = 256;
@@ -60,8 +60,10 @@ pub(crate) enum Wake {
     Resolved(NodeId, Multiaddr, Result<Vec<Multiaddr>, String>),
     /// A lost reservation is to be replaced.
     Reserve,
-    /// A relayed connection is to be checked.
-    Circuit(ConnectionId),
+    /// A relayed connection is to be checked for the nth time.
+    Circuit(ConnectionId, u32),
+    /// A request to dial a peer back at this port has been read, or has failed.
+    DialBack(ConnectionId, Option<u16>),
 }
 
 /// An item in the ordered queue to the application.
@@ -76,6 +78,7 @@ pub(crate) struct Setup {
     pub(crate) me: NodeId,
     pub(crate) link_key: [u8; 32],
     pub(crate) advertise_all: bool,
+    pub(crate) pings: Pings,
     pub(crate) swarm: Swarm<Behaviour>,
     pub(crate) commands: mpsc::Receiver<Command>,
     pub(crate) events: mpsc::Sender<NetEvent>,
@@ -91,7 +94,8 @@ pub(crate) struct Setup {
 pub(crate) struct Driver {
     pub(crate) me: NodeId,
     pub(crate) link_key: [u8; 32],
-    advertise_all: bool,
+    pub(crate) advertise_all: bool,
+    pub(crate) pings: Pings,
     pub(crate) swarm: Swarm<Behaviour>,
     commands: mpsc::Receiver<Command>,
     pub(crate) events: mpsc::Sender<NetEvent>,
@@ -100,10 +104,11 @@ pub(crate) struct Driver {
     pub(crate) stats: Arc<Counters>,
     pub(crate) published: Arc<Published>,
     /// All addresses that we listen on, except those at relays.
-    listen_addrs: Vec<Multiaddr>,
+    pub(crate) listen_addrs: Vec<Multiaddr>,
     /// The interfaces at the last change of `listen_addrs`.
     pub(crate) interfaces: Interfaces,
     pub(crate) reservations: Vec<Reservation>,
+    pub(crate) dial_backs: Vec<dial_back::Request>,
     /// The peers whose direct link was lost recently, with the time.
     pub(crate) lost_direct: HashMap<NodeId, Instant>,
     pub(crate) wakes: FuturesUnordered<BoxFuture<'static, Wake>>,
@@ -132,6 +137,7 @@ impl Driver {
             me: setup.me,
             link_key: setup.link_key,
             advertise_all: setup.advertise_all,
+            pings: setup.pings,
             swarm: setup.swarm,
             commands: setup.commands,
             events: setup.events,
@@ -142,6 +148,7 @@ impl Driver {
             listen_addrs: Vec::new(),
             interfaces: Interfaces::default(),
             reservations: Vec::new(),
+            dial_backs: Vec::new(),
             lost_direct: HashMap::new(),
             wakes: FuturesUnordered::new(),
             silent: setup.listeners,
@@ -221,7 +228,9 @@ impl Driver {
             Wake::Dial(node) => self.continue_dial(node),
             Wake::Resolved(node, name, result) => self.on_resolved(node, &name, result),
             Wake::Reserve => self.reserve(),
-            Wake::Circuit(connection) => self.check_circuit(connection),
+            Wake::Circuit(connection, nth) => self.check_circuit(connection, nth),
+            Wake::DialBack(connection, Some(port)) => self.dial_back(connection, port),
+            Wake::DialBack(_, None) => {}
         }
     }
 
@@ -394,6 +403,11 @@ impl Driver {
                     self.on_reserved(relay);
                 }
             }
+            BehaviourEvent::Identify(identify::Event::Received {
+                connection_id,
+                info,
+                ..
+            }) => self.on_observed(connection_id, &info.observed_addr),
             BehaviourEvent::Dcutr(event) => tracing::debug!(?event, "hole punching ended"),
             BehaviourEvent::Mdns(mdns::Event::Discovered(found)) => {
                 // An address on a local bridge can at most reach a container or VM on this machine.

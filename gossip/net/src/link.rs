@@ -32,6 +32,10 @@ pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time for a link to close gracefully.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The reason of [`End::Unproven`] for a connection that never had a link stream.
+pub(crate) const CLOSED_EARLY: &str =
+    "the peer closed the connection before a link was established";
+
 /// A report from a link to the driver.
 #[derive(Debug)]
 pub(crate) enum Report {
@@ -127,9 +131,7 @@ impl Link {
     ) -> Result<(Stream, Report), String> {
         let mut stream = match stream.await {
             Ok(stream) => stream?,
-            Err(_) => {
-                return Err("the peer closed the connection before a link was established".into());
-            }
+            Err(_) => return Err(CLOSED_EARLY.into()),
         };
         let tick = || self.clock.fetch_add(1, Ordering::SeqCst);
         let report = if self.ours {

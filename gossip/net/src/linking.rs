@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::dialing::RECENT_LOSS;
 use crate::driver::{Driver, Outgoing, Wake};
 use crate::guard::Stream;
-use crate::link::{End, Link, Report, WRITE_TIMEOUT};
+use crate::link::{CLOSED_EARLY, End, Link, Report, WRITE_TIMEOUT};
 use crate::outbox::{Outbox, Stop};
 use crate::peer::Handle;
 use crate::proof::Ends;
@@ -55,7 +55,7 @@ impl Driver {
         let route = self.route_of(node, endpoint);
         let candidate = self.candidate_at(endpoint.get_remote_address());
         if endpoint.is_relayed() {
-            self.wake_after(relay::CHECK_INTERVAL, Wake::Circuit(connection));
+            self.wake_after(relay::CHECK_INTERVAL, Wake::Circuit(connection, 1));
         }
         let (opened, stream) = oneshot::channel();
         let (start, started) = oneshot::channel();
@@ -67,6 +67,7 @@ impl Driver {
             addr,
             route,
             rtt: None,
+            dialed_back: None,
             outbox: Outbox::new(self.stats.clone()),
             start: Some(start),
             stream: None,
@@ -176,6 +177,7 @@ impl Driver {
                 }
             },
             (Kind::Link, None) => {}
+            (Kind::DialBack, _) => self.on_dial_back_stream(node, connection, stream),
         }
     }
 
@@ -240,7 +242,11 @@ impl Driver {
             self.lost_direct.retain(|_, at| at.elapsed() < RECENT_LOSS);
             self.lost_direct.insert(node, Instant::now());
         }
-        if let End::Unproven(why) | End::Misbehaved(why) = &end {
+        // A linked peer reaches this node by mistake when it dials back another node behind the same router.
+        let is_linked = peer.table.is_up();
+        if let End::Unproven(why) | End::Misbehaved(why) = &end
+            && !(is_linked && why == CLOSED_EARLY)
+        {
             let reason = format!("node {} at {} was refused: {why}", node.short(), link.addr);
             peer.failure = Some(Failure::because(reason.clone()));
             self.refuse(link.addr.clone(), reason);

@@ -57,7 +57,8 @@ pub async fn start(
 pub enum Pings {
     /// Both ends ping every 15 s.
     Enabled,
-    /// Neither end pings, so an idle connection causes no traffic. The application must detect failed links.
+    /// Neither end pings, so an idle connection causes no traffic, and relayed links rarely retry the direct addresses.
+    /// The application must detect failed links.
     Disabled,
 }
 
@@ -108,6 +109,7 @@ pub async fn start_with(
         me,
         link_key: config.secret.link_key(),
         advertise_all: config.advertise_loopback,
+        pings,
         swarm,
         commands: command_rx,
         events,
@@ -192,8 +194,9 @@ impl Net {
         self.stats.snapshot()
     }
 
-    /// The addresses at which peers can dial this node: those that it listens on, advertises or has reserved at relays.
-    /// Listen addresses that other machines cannot reach are omitted, unless [`NetConfig::advertise_loopback`] is set.
+    /// The addresses at which peers can dial this node: those that it listens on, advertises or has reserved at relays,
+    /// and mapped addresses that a peer has dialed back. Listen addresses that other machines cannot reach are omitted,
+    /// unless [`NetConfig::advertise_loopback`] is set.
     pub fn listen_addrs(&self) -> Vec<String> {
         self.published.list()
     }

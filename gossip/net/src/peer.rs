@@ -10,6 +10,7 @@ use libp2p::swarm::ConnectionId;
 use libp2p::{Multiaddr, PeerId};
 use starling_types::NodeId;
 use tokio::sync::{Semaphore, oneshot};
+use tokio::time::Instant;
 
 use crate::dialing::Dial;
 use crate::driver::Driver;
@@ -67,6 +68,8 @@ pub(crate) struct Handle {
     pub(crate) route: Route,
     /// The latest round-trip time.
     pub(crate) rtt: Option<Duration>,
+    /// When the peer last asked to be dialed back.
+    pub(crate) dialed_back: Option<Instant>,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) start: Option<oneshot::Sender<()>>,
     /// Receives the link stream, while the peer has yet to open it.

@@ -20,7 +20,7 @@ use starling_types::NodeId;
 
 use crate::driver::{Driver, Wake};
 use crate::router::Router;
-use crate::{NetEvent, Route, addr};
+use crate::{NetEvent, Pings, Route, addr};
 
 /// Maximum number of reservations at public addresses, and separately at private ones. Otherwise peers in other
 /// subnets of the same site could displace the only relay that other sites can reach.
@@ -41,6 +41,14 @@ const UNLIMITED: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// Interval at which a relayed connection is checked for a direct alternative.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Number of checks per direct dial on a node that saves traffic, after the first check.
+const CHECKS_PER_QUIET_DIAL: u32 = 30;
+
+/// Whether the nth check of a relayed connection dials the direct addresses.
+fn dials_at_check(pings: Pings, nth: u32) -> bool {
+    pings == Pings::Enabled || nth % CHECKS_PER_QUIET_DIAL == 1
+}
 
 /// Stands for a relay's address, which libp2p requires but does not use while the relay is connected.
 pub(crate) fn placeholder() -> Multiaddr {
@@ -217,7 +225,7 @@ impl Driver {
 
     /// Retries the direct addresses while a relayed connection carries the link, and closes the connection once nothing
     /// uses it. DCUtR would keep it open forever.
-    pub(crate) fn check_circuit(&mut self, connection: ConnectionId) {
+    pub(crate) fn check_circuit(&mut self, connection: ConnectionId, nth: u32) {
         let Some(&node) = self.connections.get(&connection) else {
             return;
         };
@@ -226,10 +234,14 @@ impl Driver {
             return;
         }
         let peer = self.peers.get(&node);
-        if peer.is_some_and(|peer| peer.table.active() == Some(connection)) {
+        let is_active = peer.is_some_and(|peer| peer.table.active() == Some(connection));
+        if is_active && dials_at_check(self.pings, nth) {
             self.begin_dial(node);
         }
-        self.wake_after(CHECK_INTERVAL, Wake::Circuit(connection));
+        self.wake_after(
+            CHECK_INTERVAL,
+            Wake::Circuit(connection, nth.wrapping_add(1)),
+        );
     }
 
     fn candidate(&mut self, node: NodeId) -> Option<&mut Candidate> {
@@ -246,6 +258,12 @@ mod tests {
 
     use super::*;
     use crate::{ClusterSecret, NetConfig, behaviour};
+
+    #[test]
+    fn a_node_without_pings_retries_direct_addresses_twice_an_hour() {
+        let dials = |pings| (1..=60).filter(|nth| dials_at_check(pings, *nth)).count();
+        assert_eq!([Pings::Enabled, Pings::Disabled].map(dials), [60, 2]);
+    }
 
     #[tokio::test]
     async fn a_connected_peer_without_a_proven_link_gets_no_reservation() {

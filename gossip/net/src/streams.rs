@@ -37,6 +37,8 @@ pub(crate) enum Kind {
     Link,
     /// One call.
     Call,
+    /// A request to dial the sender back.
+    DialBack,
 }
 
 impl Kind {
@@ -44,6 +46,7 @@ impl Kind {
         match self {
             Self::Link => StreamProtocol::new("/starling/link/1"),
             Self::Call => StreamProtocol::new("/starling/call/1"),
+            Self::DialBack => StreamProtocol::new("/starling/dial-back/1"),
         }
     }
 }
@@ -185,7 +188,8 @@ impl ConnectionHandler for Handler {
     type OutboundOpenInfo = Opened;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Offer> {
-        SubstreamProtocol::new(Offer(&[Kind::Link, Kind::Call]), ()).with_timeout(OPEN_TIMEOUT)
+        let offer = Offer(&[Kind::Link, Kind::Call, Kind::DialBack]);
+        SubstreamProtocol::new(offer, ()).with_timeout(OPEN_TIMEOUT)
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<HandlerEvent> {
@@ -200,6 +204,7 @@ impl ConnectionHandler for Handler {
         let offer = match kind {
             Kind::Link => Offer(&[Kind::Link]),
             Kind::Call => Offer(&[Kind::Call]),
+            Kind::DialBack => Offer(&[Kind::DialBack]),
         };
         self.push(ConnectionHandlerEvent::OutboundSubstreamRequest {
             protocol: SubstreamProtocol::new(offer, opened).with_timeout(OPEN_TIMEOUT),
@@ -243,8 +248,8 @@ pub(crate) struct Offer(&'static [Kind]);
 impl Offer {
     /// Pairs the stream with its kind. The negotiated protocol is always one of those offered.
     fn agreed(self, stream: libp2p::Stream, name: &StreamProtocol) -> (Kind, libp2p::Stream) {
-        let call = self.0.contains(&Kind::Call) && *name == Kind::Call.protocol();
-        (if call { Kind::Call } else { Kind::Link }, stream)
+        let kind = self.0.iter().find(|kind| kind.protocol() == *name);
+        (kind.copied().unwrap_or(Kind::Link), stream)
     }
 }
 

@@ -6,8 +6,11 @@ mod common;
 use std::time::Duration;
 
 use common::{Node, TEST_TIMEOUT, config};
-use starling_net::{HostPort, MAX_CHUNK, NetConfig, NetEvent, Route, is_relay_addr};
+use starling_net::{
+    HostPort, MAX_CHUNK, NetConfig, NetEvent, Route, is_observed_addr, is_relay_addr,
+};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 fn host(text: &str) -> HostPort {
@@ -196,4 +199,62 @@ async fn nodes_in_one_subnet_make_no_reservations() {
     let (mut a, mut b) = common::pair().await;
     tokio::join!(a.quiet(), b.quiet());
     assert!(!a.addrs().iter().any(|addr| is_relay_addr(addr)));
+}
+
+/// Starts a node that listens at 127.0.0.2. Peers see its connections come from 127.0.0.1, as if through NAT. Also
+/// returns a listener at the same port of that outer address.
+async fn mapped() -> (Node, TcpListener) {
+    let outer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = outer.local_addr().unwrap().port();
+    let listen = vec![format!("/ip4/127.0.0.2/tcp/{port}")];
+    (Node::with(NetConfig { listen, ..config() }).await, outer)
+}
+
+/// Forwards the next connection. The task ends when that is closed.
+async fn forward(outer: &TcpListener, to: (&str, u16)) -> JoinHandle<()> {
+    let accepted = timeout(TEST_TIMEOUT, outer.accept()).await.unwrap();
+    let (mut near, mut far) = (accepted.unwrap().0, TcpStream::connect(to).await.unwrap());
+    tokio::spawn(async move { drop(tokio::io::copy_bidirectional(&mut near, &mut far).await) })
+}
+
+#[tokio::test]
+async fn a_mapped_address_is_published_last_once_a_peer_has_dialed_it_back() {
+    let ((mut node, outer), mut peer) = (mapped().await, Node::start().await);
+    let inner = node.addrs();
+    node.dial(&peer);
+    node.up(peer.id).await;
+    peer.up(node.id).await;
+    assert_eq!(node.addrs(), inner);
+
+    forward(&outer, ("127.0.0.2", node.port())).await;
+    let addr = format!("/dns4/127.0.0.1/tcp/{}", node.port());
+    assert!(is_observed_addr(&addr));
+    let event = timeout(TEST_TIMEOUT, node.events.recv()).await.unwrap();
+    assert_eq!(event, Some(NetEvent::Listening { addr: addr.clone() }));
+    assert_eq!(node.addrs(), [inner, vec![addr.clone()]].concat());
+    peer.net.send(node.id, false, b"still up".to_vec());
+    node.frame(peer.id, b"still up").await;
+
+    let mut third = Node::start().await;
+    third.net.dial(node.id, vec![addr]);
+    forward(&outer, ("127.0.0.2", node.port())).await;
+    third.up(node.id).await;
+}
+
+#[tokio::test]
+async fn an_observed_address_that_leads_to_another_node_is_not_published() {
+    let ((mut node, outer), mut peer) = (mapped().await, Node::start().await);
+    let mut neighbour = Node::start().await;
+    neighbour.dial(&peer);
+    neighbour.up(peer.id).await;
+    peer.up(neighbour.id).await;
+    let inner = node.addrs();
+    node.dial(&peer);
+    node.up(peer.id).await;
+    peer.up(node.id).await;
+
+    let forwarded = forward(&outer, ("127.0.0.1", neighbour.port())).await;
+    timeout(TEST_TIMEOUT, forwarded).await.unwrap().unwrap();
+    tokio::join!(node.quiet(), peer.quiet(), neighbour.quiet());
+    assert_eq!(node.addrs(), inner);
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::Member;
-use starling_net::is_relay_addr;
+use starling_net::{is_observed_addr, is_relay_addr};
 use starling_wire::{NodeId, NodeStatic, Time};
 
 /// Number of reversions that indicate a clone. A node that changes networks may revert once or twice.
@@ -16,9 +16,10 @@ const REVERSION_PERIOD: Duration = Duration::from_mins(5);
 /// A node's name and addresses, which differ between two daemons.
 type Identity = (String, Vec<String>);
 
-/// Relay addresses are omitted, because they disappear and return with every restart.
+/// Relay and observed addresses are omitted, because they disappear and return with every restart.
 fn own_addrs(fixed: &NodeStatic) -> impl Iterator<Item = &String> {
-    fixed.addrs.iter().filter(|addr| !is_relay_addr(addr))
+    let addrs = fixed.addrs.iter();
+    addrs.filter(|addr| !is_relay_addr(addr) && !is_observed_addr(addr))
 }
 
 /// Tracks the names and addresses of the cluster's members.
