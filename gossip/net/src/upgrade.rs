@@ -5,6 +5,7 @@
 
 use std::io;
 use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::io::BufReader;
@@ -29,6 +30,11 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Size of a connection's read buffer, in bytes.
 const READ_BUFFER: usize = 32 << 10;
+
+/// Maximum number of bytes that wait unsent in a socket. Yamux takes turns between streams, but a heartbeat cannot pass
+/// data that is already in the socket, and the kernel would accept megabytes. Bytes in flight are not limited.
+#[cfg(target_os = "linux")]
+const MAX_UNSENT: u32 = 32 << 10;
 
 /// Yamux grows a stream's window into whatever remains of 1 GiB after reserving 256 KiB for every permitted stream.
 /// This limit leaves nothing, so windows stay at 256 KiB, which bounds the cost of a stalled reader. The actual number
@@ -100,7 +106,7 @@ impl UpgradeInfo for ClusterNoise {
 
 /// The peer's ID and its encrypted stream. The stream is buffered, because Noise's codec reads 8 KiB at a time and
 /// would make a system call for each read.
-type Admitted<T> = (PeerId, noise::Output<BufReader<T>>);
+type Admitted<T> = (PeerId, FlushFirst<noise::Output<BufReader<T>>>);
 
 type Handshake<T> = Pin<Box<dyn Future<Output = Result<Admitted<T>, AdmissionError>> + Send>>;
 
@@ -115,6 +121,7 @@ where
     fn upgrade_inbound(self, socket: T, _: String) -> Handshake<T> {
         self.noise
             .upgrade_inbound(BufReader::with_capacity(READ_BUFFER, socket), "")
+            .map_ok(|(peer, stream)| (peer, FlushFirst::new(stream)))
             .map_err(AdmissionError::from)
             .boxed()
     }
@@ -131,9 +138,68 @@ where
     fn upgrade_outbound(self, socket: T, _: String) -> Handshake<T> {
         self.noise
             .upgrade_outbound(BufReader::with_capacity(READ_BUFFER, socket), "")
+            .map_ok(|(peer, stream)| (peer, FlushFirst::new(stream)))
             .map_err(AdmissionError::from)
             .boxed()
     }
+}
+
+/// A stream that accepts no data while a flush is pending. Noise would otherwise buffer up to 192 KiB ahead of the next
+/// heartbeat, which takes 1.5 s at 1 Mbit/s.
+pub(crate) struct FlushFirst<S> {
+    inner: S,
+    is_flushing: bool,
+}
+
+impl<S> FlushFirst<S> {
+    const fn new(inner: S) -> Self {
+        Self {
+            inner,
+            is_flushing: false,
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for FlushFirst<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.inner).poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for FlushFirst<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        if self.is_flushing {
+            ready!(self.as_mut().poll_flush(cx))?;
+        }
+        Pin::new(&mut self.inner).poll_write(cx, buffer)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = Pin::new(&mut self.inner).poll_flush(cx);
+        self.is_flushing = flushed.is_pending();
+        flushed
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_close(cx)
+    }
+}
+
+/// Applies [`MAX_UNSENT`] to a socket.
+fn limit_unsent(socket: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = socket2::SockRef::from(&socket.0).set_tcp_notsent_lowat(MAX_UNSENT) {
+        tracing::debug!(%error, "cannot limit the unsent bytes of a socket");
+    }
+    socket
 }
 
 /// Adds [`ClusterNoise`] and Yamux to a transport of byte streams.
@@ -172,6 +238,7 @@ pub(crate) fn transport(
 ) -> Result<Boxed<(PeerId, StreamMuxerBox)>, NetError> {
     let noise = ClusterNoise::new(key, secret)?;
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
+    let tcp = tcp.map(|socket, _| limit_unsent(socket));
     let tcp =
         TransportTimeout::with_outgoing_timeout(tcp, CONNECT_TIMEOUT).map_err(
             |error| match error {
@@ -228,6 +295,28 @@ mod tests {
         let listener = end(theirs).upgrade_inbound(far.compat(), String::new());
         let (near, far) = tokio::join!(dialer, listener);
         (near.map(|(peer, _)| peer), far.map(|(peer, _)| peer))
+    }
+
+    #[tokio::test]
+    async fn a_congested_connection_buffers_only_one_write() {
+        use futures::{AsyncReadExt as _, AsyncWriteExt as _};
+        let (near, far) = tokio::io::duplex(4096);
+        let end = || {
+            ClusterNoise::named("/noise".into(), &Keypair::generate_ed25519(), Vec::new()).unwrap()
+        };
+        let dialer = end().upgrade_outbound(near.compat(), String::new());
+        let listener = end().upgrade_inbound(far.compat(), String::new());
+        let ((_, mut near), (_, mut far)) = tokio::try_join!(dialer, listener).unwrap();
+        near.write_all(&[1; 8192]).await.unwrap();
+        assert!(near.flush().now_or_never().is_none());
+        assert!(near.write(&[2]).now_or_never().is_none());
+        let mut received = [0; 8193];
+        let send = async {
+            near.write_all(&[2]).await?;
+            near.flush().await
+        };
+        tokio::try_join!(send, far.read_exact(&mut received)).unwrap();
+        assert_eq!(received[8191..], [1, 2]);
     }
 
     #[tokio::test]
