@@ -8,7 +8,8 @@
 //!
 //! [`order`] decides which waiting work is served first, and [`admit`](admit::admit) whether a host accepts a
 //! [`Demand`]. The rules for sharing a full cluster are in [`fairness`], [`quota`], [`preempt`], [`gang`] and [`items`].
-//! [`sizing`] chooses the size and count of tasks that have a performance target.
+//! [`sizing`] chooses the size and count of tasks that have a performance target, and [`site`] keeps tasks near their
+//! data.
 
 pub mod admit;
 mod capability;
@@ -34,6 +35,7 @@ mod priority;
 pub mod quota;
 pub mod resources;
 pub mod sample;
+pub mod site;
 pub mod sizing;
 
 pub use admit::{Admission, HostState, Neighbour, Rejection, admit};

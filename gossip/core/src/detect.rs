@@ -57,6 +57,8 @@ pub(crate) struct Detect {
     pub(crate) swept: Option<Time>,
     /// See [`Gossip::longest_round_trip`].
     pub(crate) longest_round_trip: Duration,
+    /// The sender and the time of the last indirect ack for each member whose dials fail.
+    pub(crate) intermediaries: BTreeMap<NodeId, (NodeId, Time)>,
 }
 
 /// The time of the last direct or indirect evidence that a member is alive.
@@ -282,6 +284,7 @@ impl Gossip {
         if from == target || target == self.me || held.is_none_or(|held| incarnation < held) {
             return;
         }
+        self.note_intermediary(now, target, from, out);
         self.vouched(now, target, out);
     }
 
@@ -395,7 +398,7 @@ impl Gossip {
 
     /// Whether a link to the member is unlikely to come up soon. Two nodes that both accept no connections never get
     /// one.
-    fn needs_indirect_probe(&self, now: Time, node: &NodeId) -> bool {
+    pub(crate) fn needs_indirect_probe(&self, now: Time, node: &NodeId) -> bool {
         !self.links.is_linked(node) && !self.heard_within(now, node, DIRECT_CONTACT_TIMEOUT)
     }
 

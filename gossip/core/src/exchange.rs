@@ -31,6 +31,10 @@ const MAX_BACKOFF: u32 = 8;
 /// The period of a node with a metered link, once it has had [`METERED_START`] to learn the view.
 const METERED_PERIOD: Duration = Duration::from_secs(60);
 const METERED_START: Duration = Duration::from_secs(10);
+/// The period of such a node for [`RETURN_WINDOW`] after a death. Only exchanges show that a member without a route has
+/// returned, and that takes two of them.
+pub(crate) const RETURN_PERIOD: Duration = Duration::from_secs(10);
+const RETURN_WINDOW: Duration = Duration::from_secs(180);
 /// Minimum interval between introductions.
 const INTRODUCTION_INTERVAL: Duration = Duration::from_millis(250);
 /// The share of exchanges that a well-linked node of a large cluster opens with a new partner.
@@ -53,7 +57,13 @@ impl Gossip {
         let jitter = self.rng.random_range(0.9..1.1);
         let mut next = self.config.period.mul_f64(jitter) * self.exchange_backoff;
         if is_metered(&self.own.fixed) && now.since(self.started_at) > METERED_START {
-            next = next.max(METERED_PERIOD);
+            let mut gone = self.view.gone().filter_map(|node| self.view.get(&node));
+            let may_return = gone.any(|entry| now.since(entry.since) < RETURN_WINDOW);
+            next = next.max(if may_return {
+                RETURN_PERIOD
+            } else {
+                METERED_PERIOD
+            });
         }
         if self.budget.available(now) < MIN_EXCHANGE_BUDGET {
             self.counters.budget_drops += 1;

@@ -26,8 +26,10 @@ mod own;
 mod records;
 mod ring;
 mod round_trip;
+mod routes;
 mod rumours;
 mod seek;
+mod sites;
 mod statics;
 mod suspect;
 mod timeouts;
@@ -58,7 +60,10 @@ pub use config::GossipConfig;
 pub use counters::Counters;
 pub use observations::{CellReport, Observations as Table, Summary};
 pub use output::{Output, Seed};
-pub use timeouts::{FAILURE_TIMEOUT_LABEL, LINK_LABEL, MAX_FAILURE_TIMEOUT, METERED, WIRELESS};
+pub use sites::{SITE_LABEL, is_public};
+pub use timeouts::{
+    FAILURE_TIMEOUT_LABEL, LINK_LABEL, MAX_FAILURE_TIMEOUT, METERED, WIRELESS, is_metered,
+};
 pub use view::{Member, MemberState};
 
 #[allow(deprecated)]

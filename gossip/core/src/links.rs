@@ -187,6 +187,7 @@ impl Gossip {
         let peer = self.links.peers.entry(node).or_default();
         let dialled = std::mem::take(&mut peer.dialling);
         peer.failed = None;
+        self.detect.intermediaries.remove(&node);
         let first = peer.up.is_none();
         if first {
             peer.up = Some(now);
@@ -260,6 +261,8 @@ impl Gossip {
         }
         if refused {
             self.on_refused(now, node, out);
+        } else {
+            self.seek_intermediary(now, node, out);
         }
     }
 

@@ -10,6 +10,8 @@ use std::time::Duration;
 use starling_types::gossip::{Claim, Rumour};
 use starling_types::{NodeId, Time};
 
+use crate::exchange::RETURN_PERIOD;
+use crate::timeouts::is_metered;
 use crate::timers::Timer;
 use crate::view::MemberState;
 use crate::{Gossip, Output};
@@ -159,6 +161,9 @@ impl Gossip {
         self.timers.cancel(Timer::Dial(node));
         let pause = self.config.dial_first;
         self.want(now, node, pause);
+        if is_metered(&self.own.fixed) {
+            self.timers.set_sooner(Timer::Exchange, now + RETURN_PERIOD);
+        }
         let longest = self.view.gone().find(|gone| !self.is_pinned(gone));
         if let Some(longest) = longest.filter(|_| self.view.gone_len() > self.config.view_limit / 4)
         {

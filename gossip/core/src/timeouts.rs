@@ -37,7 +37,8 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most that round trips add to a timeout.
 const MAX_ROUND_TRIP: Duration = Duration::from_secs(3);
 
-pub(crate) fn is_metered(fixed: &NodeStatic) -> bool {
+/// Whether a node's traffic is paid for.
+pub fn is_metered(fixed: &NodeStatic) -> bool {
     fixed.labels.get(LINK_LABEL).is_some_and(|it| it == METERED)
 }
 
@@ -71,15 +72,6 @@ impl Gossip {
     /// The time that a reply may need over the slowest far link; zero on a LAN. Timeouts for replies should add it.
     pub const fn longest_round_trip(&self) -> Duration {
         self.detect.longest_round_trip
-    }
-
-    /// Whether messages can be expected to reach a member. A member without a route is still alive while others reach
-    /// it.
-    pub fn has_route(&self, node: &NodeId) -> bool {
-        // A node that needs no link is dialled only on demand, so its failure must expire.
-        self.links.failed_at(node).is_none_or(|at| {
-            self.now.since(at) > self.config.dial_longest && !self.needs_link(node)
-        })
     }
 
     /// How long a node behind a far link may be silent before it is pinged; zero for others.

@@ -9,6 +9,7 @@ pub(super) mod merge;
 pub(super) mod owner_set;
 mod replicator;
 mod retention;
+mod routes;
 mod submits;
 mod tombstones;
 mod uncommitted;
@@ -45,6 +46,8 @@ pub(super) struct Replication {
     absent: BTreeMap<NodeId, Time>,
     /// The last known head of each job whose record this node has passed to others.
     moved: BTreeMap<JobId, JobReplica>,
+    /// The jobs that were recently handed over because of a missing route, and when.
+    unrouted: BTreeMap<JobId, Time>,
     /// Whether a handover is waiting to be retried.
     handing_over: bool,
 }

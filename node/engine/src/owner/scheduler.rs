@@ -18,6 +18,7 @@ mod queue;
 mod round;
 mod search;
 mod shares;
+mod sites;
 pub(super) mod volumes;
 mod waitlists;
 

@@ -32,13 +32,6 @@ pub(super) fn connect(world: &mut World, rng: &mut ChaCha12Rng) {
 }
 
 impl Run {
-    /// Gives all pairs of machines a route, as a relay does, and waits for their next dials.
-    pub(super) fn restore_routes(&mut self) {
-        self.world.remark("fault: all machines have routes");
-        self.world.network.remove_nat();
-        self.world.run_for(40 * SECOND);
-    }
-
     /// Stalls the links of a machine, for less or more than its failure timeout.
     pub(super) fn stall(&mut self) {
         let node = self.some_node();

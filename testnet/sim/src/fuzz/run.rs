@@ -296,9 +296,6 @@ impl Run {
             }
         }
         self.boot(1.0);
-        if self.weather == FaultProfile::Remote {
-            self.restore_routes();
-        }
         if matches!(
             self.weather,
             FaultProfile::Wild | FaultProfile::Shared | FaultProfile::Targets

@@ -87,11 +87,6 @@ impl Network {
         self.nat[machine as usize] = nat;
     }
 
-    /// Lets all machines be dialled.
-    pub(crate) fn remove_nat(&mut self) {
-        self.nat.fill(false);
-    }
-
     /// Whether a machine is behind NAT and cannot be dialled.
     pub(crate) fn is_hidden(&self, machine: u32) -> bool {
         self.nat[machine as usize]

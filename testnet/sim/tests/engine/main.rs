@@ -27,6 +27,7 @@ mod schedules;
 mod scouts;
 mod seeds;
 mod sharing;
+mod sites;
 mod slowdown_limits;
 mod survival;
 mod targets;

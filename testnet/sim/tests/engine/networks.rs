@@ -13,7 +13,7 @@ use crate::common::{all_succeeded, starts};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A cluster in which the first node, `n0`, has a round-trip time of `millis` to the others, which share a LAN.
-fn remote(seed: u64, mut options: Options, millis: u64) -> (World, Vec<NodeId>) {
+pub(crate) fn remote(seed: u64, mut options: Options, millis: u64) -> (World, Vec<NodeId>) {
     options.machines[0].zone = 1;
     let mut world = World::new(seed, options);
     let one_way = Duration::from_micros(500 * millis);
@@ -29,13 +29,13 @@ fn remote(seed: u64, mut options: Options, millis: u64) -> (World, Vec<NodeId>) 
     (world, nodes)
 }
 
-fn labelled(nodes: usize, key: &str, value: &str) -> Options {
+pub(crate) fn labelled(nodes: usize, key: &str, value: &str) -> Options {
     let mut options = Options::new(nodes);
     options.machines[0].labels.push((key.into(), value.into()));
     options
 }
 
-fn batch(count: u32) -> JobSpec {
+pub(crate) fn batch(count: u32) -> JobSpec {
     JobSpec {
         count,
         attempts: 1,
@@ -48,7 +48,7 @@ fn batch(count: u32) -> JobSpec {
     }
 }
 
-fn pinned(name: &str) -> JobSpec {
+pub(crate) fn pinned(name: &str) -> JobSpec {
     let mut spec = batch(1);
     spec.constraints = vec![Constraint {
         key: "name".into(),
@@ -184,5 +184,42 @@ fn nodes_without_a_route_are_neither_hosts_nor_owners_and_are_named() {
         assert_eq!(job.owners, [nodes[1], nodes[0]]);
         let (_, reason) = job.waits.as_ref().unwrap();
         assert!(reason.ends_with("no route from n1 to n2"), "{reason}");
+    }
+}
+
+#[test]
+fn a_metered_node_shares_pings_with_one_neighbour_and_rarely_compares_projects() {
+    let (mut world, nodes) = remote(1, labelled(5, LINK_LABEL, METERED), 40);
+    let command = starling_engine::Command::SetProject {
+        name: "home".into(),
+        weight: Some(2_000),
+        quota: starling_placement::Amounts::default(),
+    };
+    world.command(nodes[1], command);
+    world.run_for(600 * SECOND);
+    let (metered, (tap, frames)) = (nodes[0], std::sync::mpsc::channel());
+    world.loses = Some(Box::new(move |from, to, _| {
+        if from == metered || to == metered {
+            tap.send(()).unwrap();
+        }
+        false
+    }));
+    world.run_for(600 * SECOND);
+    assert!(world.is_formed());
+    // Each minute has three pings with their acks, and an exchange of four or five frames.
+    let count = frames.try_iter().count();
+    assert!(count <= 140, "{count} frames in ten minutes");
+}
+
+#[test]
+fn the_neighbours_of_a_metered_node_are_still_found_dead_within_seconds() {
+    for lost in 0..5 {
+        let (mut world, mut nodes) = remote(1, labelled(5, LINK_LABEL, METERED), 40);
+        // Any node but the lost one and the metered one observes.
+        nodes.rotate_left(lost);
+        nodes[1..].sort_by_key(|node| starling_gossip::is_metered(&world.machines[node].fixed));
+        let seconds = seconds_to_death(&mut world, &nodes);
+        let expected = if lost == 0 { 40..=65 } else { 0..=3 };
+        assert!(expected.contains(&seconds), "n{lost} after {seconds} s");
     }
 }

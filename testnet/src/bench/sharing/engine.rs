@@ -54,7 +54,7 @@ struct Driver<'a> {
 
 impl<'a> Driver<'a> {
     fn new(workload: &'a Workload, trace: Option<Sink>) -> Self {
-        let mut world = World::new(workload.seed, options(workload));
+        let mut world = World::new(workload.seed, options(workload).at_one_site());
         world.network.latency =
             Latency::Uniform(Duration::from_millis(2), Duration::from_millis(20));
         world.skip_durability_checks();

@@ -100,7 +100,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn start(seed: u64, options: Options) -> Self {
-        let mut world = World::new(seed, options);
+        let mut world = World::new(seed, options.at_one_site());
         world.network.latency =
             Latency::Uniform(Duration::from_millis(2), Duration::from_millis(20));
         world.skip_durability_checks();

@@ -6,6 +6,7 @@ use starling_placement::Resources;
 use starling_wire::jobs::{JobMessage, MAX_TASKS, Phase, Report};
 use starling_wire::{Epoch, Load, NodeId, Outcome, TaskId, Time};
 
+use super::routing::is_reachable;
 use crate::context::Ctx;
 use crate::effect::Effect;
 use crate::host::Host;
@@ -107,7 +108,7 @@ impl Host {
     /// Resends a report that may have been lost, if an owner is reachable.
     pub(in crate::host) fn report_again(&mut self, task: TaskId, ctx: &mut Ctx<'_>) {
         let owner = self.held.get(&task).map(|held| held.owner());
-        if owner.is_some_and(|owner| !ctx.is_alive(&owner)) {
+        if owner.is_some_and(|owner| !is_reachable(&owner, ctx)) {
             self.reroute(task, ctx);
         } else {
             self.try_next_owner(task, ctx);

@@ -15,6 +15,11 @@ use crate::{epoch, saved};
 /// How long an interim owner may leave a result unacknowledged before the next owner is tried.
 const REROUTE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Whether an owner is this node, or is alive and not known to lack a route.
+pub(super) fn is_reachable(owner: &NodeId, ctx: &Ctx<'_>) -> bool {
+    *owner == ctx.me || (ctx.is_alive(owner) && ctx.gossip.intermediary(owner).is_none())
+}
+
 impl Host {
     /// Whether `node` is an owner of a job with allocations here.
     pub(in crate::host) fn is_owner(&self, node: NodeId, task: TaskId) -> bool {
@@ -33,7 +38,7 @@ impl Host {
             return false;
         };
         let rank = |node: NodeId| entry.owners.iter().position(|owner| *owner == node);
-        let there = held.owner() == ctx.me || ctx.is_alive(&held.owner());
+        let there = is_reachable(&held.owner(), ctx);
         held.owner() != node
             && there
             && rank(held.owner()).is_some_and(|first| rank(node).is_none_or(|rank| first < rank))
@@ -155,8 +160,7 @@ impl Host {
         ctx: &Ctx<'_>,
     ) -> Option<NodeId> {
         let owners = &self.jobs.get(&job)?.owners;
-        let there = |owner: &&NodeId| **owner == ctx.me || ctx.is_alive(owner);
-        owners.iter().find(there).copied()
+        owners.iter().find(|it| is_reachable(it, ctx)).copied()
     }
 
     /// Routes the reports of an allocation with an unreachable owner to a reachable one, if any.
@@ -192,14 +196,13 @@ impl Host {
 
         let at = entry.owners.iter().position(|owner| *owner == held.owner());
         let from = at.map_or(0, |at| at + 1);
-        let there = |owner: &&NodeId| **owner == ctx.me || ctx.is_alive(owner);
         let next = entry
             .owners
             .iter()
             .cycle()
             .skip(from)
             .take(entry.owners.len());
-        let next = next.copied().find(|owner| there(&owner));
+        let next = next.copied().find(|owner| is_reachable(owner, ctx));
         self.jobs.note_redirect(task.job, ctx.now);
         if let Some(next) = next {
             self.route_to(task.job, next);

@@ -131,6 +131,7 @@ impl Owner {
         self.scheduler.expire_preemptions(&self.jobs, ctx.now);
         self.rebalance_all(ctx);
         self.hand_over(ctx);
+        self.pass_on_unrouted(ctx);
 
         ctx.fx
             .saves

@@ -69,8 +69,10 @@ impl Owner {
         true
     }
 
-    /// Lets another node act for a job, once it owns it and has its whole record.
+    /// Lets another node act for a job, once it owns it and has its whole record. Without a route to that node, the
+    /// job goes to a member that has one.
     pub(in crate::owner) fn pass_on(&mut self, id: JobId, next: NodeId, ctx: &mut Ctx<'_>) {
+        let next = ctx.gossip.intermediary(&next).unwrap_or(next);
         let Some(job) = self.jobs.get(&id) else {
             return;
         };

@@ -274,11 +274,14 @@ impl Owner {
             // The timer is from an earlier pause.
             return;
         };
-        if ctx.now < latest && job.role.awaited().any(|node| ctx.is_alive(node)) {
+        let awaits = job.role.awaited().any(|node| ctx.is_alive(node));
+        if ctx.now < latest && (self.pass_on_if_unrouted(id, ctx) || awaits) {
             self.timers.set(ctx.now + POLL_INTERVAL, Timer::Resume(id));
             return;
         }
-        job.role.resume();
+        if let Some(job) = self.jobs.get_mut(&id) {
+            job.role.resume();
+        }
         self.watch_schedule(id, ctx.now);
         self.watch_update(id, ctx.now);
         self.recount_soon(id, ctx);
@@ -535,6 +538,10 @@ impl Owner {
                 && job.actor != ctx.me
             {
                 self.replication.send_state(job.actor, id, None);
+                if ctx.gossip.intermediary(&job.actor).is_some() {
+                    // The other owners know whether it has handed the job over.
+                    self.replication.broadcast_state(job, None, ctx.me);
+                }
             }
         }
         self.announce(&taken, ctx);

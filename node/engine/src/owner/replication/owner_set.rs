@@ -1,9 +1,10 @@
 //! The other owners of a job. They are chosen at submission, updated when they return, replaced when they stay
 //! unreachable, and added when the cluster grows.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use starling_gossip::{Member, MemberState};
+use starling_gossip::{Member, MemberState, is_metered, is_public};
 use starling_wire::ids::rendezvous;
 use starling_wire::job::Partition;
 use starling_wire::replicas::MAX_OWNERS;
@@ -24,6 +25,7 @@ impl Owner {
         self.replication.companions.retain(able);
         let shares = |zone: Option<&str>| zone.is_some() && zone == zones::zone(&ctx.me, ctx);
         if self.replication.companions.len() < count
+            || ctx.gossip.has_remote_members()
             || self
                 .replication
                 .companions
@@ -316,12 +318,24 @@ pub(in crate::owner) fn can_own(spec: &JobSpec, node: &NodeId, ctx: &Ctx<'_>) ->
         && (!spec.schedule.as_deref().is_some_and(has_open_step) || fixed(knows_v7))
 }
 
-/// The eligible owners, best first. Rendezvous hashing keeps the order stable when a node joins or leaves.
+/// The eligible owners, best first. The owners of other sites must reach the successor, so one public node comes first.
+/// The local site follows, and metered nodes come last. Rendezvous hashing keeps the order stable when a node joins or
+/// leaves.
 pub(super) fn able_owners(ctx: &Ctx<'_>) -> Vec<NodeId> {
-    let me = ctx.me.head();
-    let able = ctx.gossip.members().filter(|member| is_able(member, ctx));
-    let ranked = able.map(|member| (rendezvous(me, member.node.head()), member.node));
-    let mut ranked: Vec<(u64, NodeId)> = ranked.collect();
-    ranked.sort_unstable_by(|a, b| b.cmp(a));
-    ranked.into_iter().map(|(_, node)| node).collect()
+    let (gossip, me) = (ctx.gossip, ctx.me.head());
+    let has_sites = gossip.has_remote_members();
+    let mut able: Vec<Member<'_>> = gossip.members().filter(|it| is_able(it, ctx)).collect();
+    able.sort_by_cached_key(|member| {
+        let is_remote = has_sites && gossip.is_remote(&member.node);
+        let rank = Reverse(rendezvous(me, member.node.head()));
+        (member.fixed.is_some_and(is_metered), is_remote, rank)
+    });
+    let is_hub = |fixed: &NodeStatic| is_public(fixed) && !is_metered(fixed);
+    if has_sites
+        && !is_public(gossip.my_fixed())
+        && let Some(hub) = able.iter().position(|it| it.fixed.is_some_and(is_hub))
+    {
+        able[..=hub].rotate_right(1);
+    }
+    able.into_iter().map(|member| member.node).collect()
 }

@@ -324,6 +324,7 @@ impl Placer<'_> {
             prefer(&mut view, need, |known| !asked.contains(&known.node));
         }
         let most = if one_by_one { 1 } else { most };
+        self.prefer_site(&mut view, job, need, most, ctx);
         (view, port_conflicts, most)
     }
 

@@ -65,6 +65,8 @@ impl Placer<'_> {
         // Replicas are spread over the zones of all nodes.
         let sees_all =
             zones::is_spread(job) && (job.spec.sharing.spread.is_some() || zones::has_several(ctx));
+        // A scout ranks its nodes regardless of their site.
+        let sees_all = sees_all || ctx.gossip.has_remote_members();
         policy.live && policy.scouts && !job.is_host_bound() && !sees_all
     }
 

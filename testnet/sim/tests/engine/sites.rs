@@ -1,0 +1,133 @@
+//! The preference for the local site, and the handover of jobs whose owner lacks a route.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use starling_engine::{Command, Target};
+use starling_gossip::{LINK_LABEL, METERED, SITE_LABEL};
+use starling_sim::sim::{Options, World};
+use starling_wire::{JobId, JobSpec, NodeId, Restart};
+
+use crate::common::starts;
+use crate::networks::{batch, labelled, pinned, remote};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn lasting(mut spec: JobSpec) -> JobSpec {
+    (spec.command[1], spec.restart) = ("36000000".into(), Restart::Always);
+    spec
+}
+
+/// Submits a job, and returns the hosts of its tasks two seconds later.
+fn place(world: &mut World, owner: NodeId, spec: JobSpec) -> BTreeSet<NodeId> {
+    let job = world.submit(owner, spec).unwrap();
+    world.run_for(2 * SECOND);
+    let tasks = world.job(owner, job).unwrap().tasks.iter();
+    tasks.map(|task| task.node.unwrap()).collect()
+}
+
+fn owners(world: &mut World, owner: NodeId) -> Vec<NodeId> {
+    let job = world.submit(owner, batch(1)).unwrap();
+    world.job(owner, job).unwrap().owners.clone()
+}
+
+#[test]
+fn tasks_and_owners_stay_at_the_site_until_it_is_full() {
+    let mut named = Options::new(4);
+    for (machine, site) in named.machines.iter_mut().zip(["b", "a", "a", "a"]) {
+        machine.labels.push((SITE_LABEL.into(), site.into()));
+    }
+    for seed in 0..5 {
+        for (options, millis) in [(Options::new(4), 160), (named.clone(), 1)] {
+            let (mut world, nodes) = remote(seed, options, millis);
+            assert!(!owners(&mut world, nodes[1]).contains(&nodes[0]));
+            for _ in 0..8 {
+                assert!(!place(&mut world, nodes[1], lasting(batch(1))).contains(&nodes[0]));
+            }
+            // The site has room for 16 more.
+            assert!(place(&mut world, nodes[1], batch(20)).contains(&nodes[0]));
+        }
+    }
+}
+
+#[test]
+fn replicas_are_still_spread_over_all_sites() {
+    let (mut world, nodes) = remote(1, Options::new(4), 160);
+    assert_eq!(place(&mut world, nodes[1], lasting(batch(4))).len(), 4);
+}
+
+#[test]
+fn a_job_runs_at_the_site_of_the_service_that_it_waits_for() {
+    let (mut world, nodes) = remote(1, Options::new(4), 40);
+    let (mut db, mut report) = (lasting(pinned("n0")), batch(2));
+    db.name = "db".into();
+    report.after = vec!["db".parse().unwrap()];
+    place(&mut world, nodes[1], db);
+    assert_eq!(place(&mut world, nodes[1], report), [nodes[0]].into());
+}
+
+#[test]
+fn a_public_node_is_the_second_owner_and_a_metered_node_is_none() {
+    for seed in 0..5 {
+        let mut options = Options::new(4);
+        options.acquaintances = 64;
+        for machine in &mut options.machines[1..] {
+            machine.nat = true;
+        }
+        let (mut world, nodes) = remote(seed, options, 40);
+        assert_eq!(owners(&mut world, nodes[1])[1], nodes[0]);
+        let (mut world, nodes) = remote(seed, labelled(4, LINK_LABEL, METERED), 1);
+        assert!(!owners(&mut world, nodes[1]).contains(&nodes[0]));
+    }
+}
+
+/// Starts a service on a node from `n2` on that does not own it. Returns its owners and that host.
+fn start_beside_owners(world: &mut World, nodes: &[NodeId]) -> (JobId, Vec<NodeId>, NodeId) {
+    let owners = owners(world, nodes[0]);
+    let host = *nodes[2..].iter().find(|it| !owners.contains(it)).unwrap();
+    let spec = lasting(pinned(&world.machines[&host].fixed.name));
+    let job = world.submit(nodes[0], spec).unwrap();
+    world.run_for(2 * SECOND);
+    (job, owners, host)
+}
+
+/// Checks that the task has started once, and that its acting owner can stop it.
+fn assert_stoppable(world: &mut World, job: JobId, standby: NodeId, host: NodeId) {
+    assert_eq!(starts(world, job), [1]);
+    let actor = world.job(standby, job).unwrap().actor;
+    world.command(actor, Command::Stop(Target::Job(job)));
+    world.run_for(10 * SECOND);
+    let mut tasks = world.machines[&host].tasks.values();
+    assert!(tasks.all(|task| task.ended.is_some()));
+}
+
+#[test]
+fn an_owner_that_loses_the_route_to_a_host_hands_the_job_over() {
+    for seed in 0..5 {
+        let (mut world, nodes) = remote(seed, Options::new(5), 1);
+        let (job, owners, host) = start_beside_owners(&mut world, &nodes);
+        world.cut(&owners[..1], &[host]);
+        world.run_for(90 * SECOND);
+        assert_stoppable(&mut world, job, owners[0], host);
+    }
+}
+
+#[test]
+fn a_successor_without_a_route_to_a_host_starts_no_second_instance() {
+    let mut unrouted = 0;
+    for seed in 0..8 {
+        let mut options = Options::new(5);
+        options.acquaintances = 64;
+        for machine in &mut options.machines[2..] {
+            machine.nat = true;
+        }
+        let (mut world, nodes) = remote(seed, options, 1);
+        let (job, owners, host) = start_beside_owners(&mut world, &nodes);
+        unrouted += u32::from(owners[1] != nodes[1]);
+        world.kill(owners[0], true);
+        world.run_for(60 * SECOND);
+        assert_eq!(world.job(owners[1], job).unwrap().actor, nodes[1]);
+        assert_stoppable(&mut world, job, owners[1], host);
+    }
+    assert!(unrouted > 0);
+}
