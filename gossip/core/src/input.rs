@@ -107,7 +107,7 @@ impl Gossip {
             Timer::Observe => self.on_observe(now, out),
             Timer::Save => self.on_save(now, out),
             Timer::Seek => self.on_seek(now, out),
-            Timer::Watch(node) => self.on_watch(now, node, out),
+            Timer::Watch(node) => self.on_watch_timer(now, node, out),
             Timer::Ping(node) => self.on_ping_timer(now, node, out),
             Timer::Sample(node) => self.send_sample(now, node, out),
             Timer::Suspicion(node) => self.evaluate(now, node, out),

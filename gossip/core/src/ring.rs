@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use starling_types::{NodeId, Time};
 
-use crate::Gossip;
+use crate::timeouts::is_metered;
 use crate::timers::Timer;
 use crate::view::MemberState;
+use crate::{Gossip, Output};
 
 /// The time after startup by which a node has rediscovered as many members as it knew before.
 const REDISCOVERY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -72,6 +73,31 @@ impl Gossip {
             let due = last.unwrap_or(now) + self.silence(node);
             self.timers.set(Timer::Watch(*node), due);
         }
+    }
+
+    /// Handles the timer of a watched node. A timer that is skipped keeps running, because the ring may change.
+    pub(crate) fn on_watch_timer(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
+        if self.is_unprobed_neighbour(&node) {
+            let next = now + self.silence(&node);
+            self.timers.set(Timer::Watch(node), next);
+        } else {
+            self.on_watch(now, node, out);
+        }
+    }
+
+    /// Pings are most of a metered node's traffic, so it exchanges none with an unmetered predecessor. Each of the two
+    /// is still watched by its other neighbour.
+    fn is_unprobed_neighbour(&self, node: &NodeId) -> bool {
+        let theirs = self.view.get(node).and_then(|entry| self.fixed_of(entry));
+        let (before, after) = match (is_metered(&self.own.fixed), theirs.map(is_metered)) {
+            (false, Some(true)) => (self.me, *node),
+            (true, Some(false)) => (*node, self.me),
+            _ => return false,
+        };
+        self.view.live_len() > 2
+            && self.config.ring_watch >= 2
+            && !self.detect.extra.contains(node)
+            && self.view.successors(&before).next() == Some(after)
     }
 
     /// The members on either side of `peer` that are nearer to it in the ring than this node, if `peer` is close enough

@@ -1,8 +1,9 @@
 //! Replication of the project table, and this node's work as a ledger. Changes are pushed to linked peers, and two nodes
 //! compare checksums when they connect.
 
+use rand::RngExt;
 use rand::seq::IteratorRandom;
-use starling_gossip::{Member, MemberState};
+use starling_gossip::{Member, MemberState, is_metered};
 use starling_placement::Amounts;
 use starling_wire::sharing::{ProjectEntry, SharingMessage, UsageReport};
 use starling_wire::{NodeId, Time};
@@ -16,6 +17,8 @@ use crate::versions::knows_v8;
 
 /// Maximum number of entries in one message.
 const MAX_ENTRIES: usize = 32;
+/// The share of periodic comparisons that a metered node makes. Other nodes never choose it for theirs.
+const METERED_COMPARISONS: f64 = 0.05;
 
 impl Engine {
     /// The projects that have settings, or unfinished jobs for which this node acts.
@@ -130,6 +133,12 @@ impl Engine {
         let new = self.projects.begin_comparison(&self.gossip, now);
         let mut peers: Vec<NodeId> = self.sharing_peers().collect();
         if new.is_empty() {
+            if !is_metered(self.gossip.my_fixed()) {
+                let fixed = |peer: &NodeId| self.gossip.member(peer)?.fixed;
+                peers.retain(|peer| !fixed(peer).is_some_and(is_metered));
+            } else if !self.rng.random_bool(METERED_COMPARISONS) {
+                return;
+            }
             peers = peers
                 .into_iter()
                 .choose(&mut self.rng)
