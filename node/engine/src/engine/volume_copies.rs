@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use starling_gossip::{Member, MemberState};
+use starling_gossip::{Member, MemberState, is_metered};
 use starling_placement::Constraint;
 use starling_wire::jobs::JobMessage;
 use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
@@ -108,17 +108,24 @@ impl Engine {
         holders.retain(|(node, taken)| {
             takes(node) || (may_wait && is_recent(*taken) && is_current(*taken))
         });
+        let mut others: Vec<_> = self.gossip.members().collect();
+        others.retain(|member| takes(&member.node));
+        // A metered node holds copies only while there are too few other nodes.
+        let is_costly = |member: &Member<'_>| member.fixed.is_some_and(is_metered);
+        if others.iter().filter(|member| !is_costly(member)).count() >= group.count as usize {
+            holders.retain(|(node, _)| !self.gossip.member(node).is_some_and(|it| is_costly(&it)));
+        }
         holders.sort_by_key(|(node, taken)| std::cmp::Reverse((*taken, *node)));
         holders.truncate(group.count as usize);
         let mut to: BTreeSet<NodeId> = holders.iter().map(|(node, _)| *node).collect();
-        let mut others: Vec<_> = self.gossip.members().collect();
-        others.retain(|member| !to.contains(&member.node) && takes(&member.node));
+        others.retain(|member| !to.contains(&member.node));
         // The same nodes each time, in another zone if there is one.
         let zone = |fixed: Option<&NodeStatic>| fixed.and_then(|f| f.labels.get("zone").cloned());
         let here = zone(Some(self.gossip.my_fixed()));
         others.sort_by_cached_key(|member| {
             let rank = StaticHash::of(&[group.volumes[0].as_bytes(), &member.node.0].concat());
-            (here.is_some() && zone(member.fixed) == here, rank.0)
+            let is_same_zone = here.is_some() && zone(member.fixed) == here;
+            (is_costly(member), is_same_zone, rank.0)
         });
         others.truncate((group.count as usize).saturating_sub(to.len()));
         if others.is_empty() && holders.iter().all(|(_, taken)| is_current(*taken)) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::acting_owner::acting_job;
 use crate::seeds::seeds;
 use starling_engine::{Command, EventKind};
+use starling_gossip::{LINK_LABEL, METERED, is_metered};
 use starling_placement::Resources;
 use starling_sim::fuzz::{FaultProfile, play};
 use starling_sim::sim::{Options, World};
@@ -13,7 +14,10 @@ use starling_wire::{CopyPolicy, JobId, JobSpec, NodeId, Restart, Time};
 const SECOND: Duration = Duration::from_secs(1);
 
 pub(crate) fn world(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
-    let mut options = Options::new(nodes);
+    world_with(seed, Options::new(nodes))
+}
+
+fn world_with(seed: u64, mut options: Options) -> (World, Vec<NodeId>) {
     for machine in &mut options.machines {
         for (key, value) in [("process-volumes", "kept"), ("volume-copies", "made")] {
             machine.labels.push((key.to_owned(), value.to_owned()));
@@ -110,6 +114,33 @@ fn a_lost_home_is_replaced_by_a_recent_copy() {
             "{past:?}"
         );
         assert_eq!(world.violations(), [] as [String; 0]);
+    }
+}
+
+#[test]
+fn a_metered_node_holds_a_copy_only_while_no_other_node_can() {
+    for seed in 0..8 {
+        let mut options = Options::new(3);
+        let label = (LINK_LABEL.to_owned(), METERED.to_owned());
+        options.machines[0].labels.push(label);
+        // Too small to become the home.
+        options.machines[0].capacity.cpu = 5;
+        let (mut world, nodes) = world_with(seed, options);
+        let is_costly = |node: &NodeId| is_metered(&world.machines[node].fixed);
+        let (metered, wired): (Vec<_>, Vec<_>) = nodes.into_iter().partition(is_costly);
+        let (_, home) = start(&mut world, wired[0], service(10 * SECOND, None));
+        let other = wired.into_iter().find(|node| *node != home).unwrap();
+        let is_only_holder = |world: &World, node: NodeId| {
+            let copies = world.engine(home).unwrap().volume_copies();
+            copies.map(|copy| copy.node).eq([node])
+        };
+        assert!(is_only_holder(&world, other), "seed {seed}");
+        world.kill(other, true);
+        let has_moved = |world: &World| is_only_holder(world, metered[0]);
+        assert!(world.run_until(120 * SECOND, has_moved), "seed {seed}");
+        world.boot(other);
+        let is_back = |world: &World| is_only_holder(world, other);
+        assert!(world.run_until(120 * SECOND, is_back), "seed {seed}");
     }
 }
 
