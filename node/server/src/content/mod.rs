@@ -56,6 +56,8 @@ pub(crate) use volume_archives::until_silent;
 const FETCHES: usize = 4;
 /// Maximum number of chunk requests that are read from disk and sent concurrently.
 const SERVED: usize = 16;
+/// Maximum number of nodes at this site that are asked for content before the owners at other sites.
+const MAX_NEAR_HOLDERS: usize = 16;
 
 /// The content service of a node. Clones share their state.
 #[derive(Clone)]
@@ -126,7 +128,7 @@ impl Contents {
         &self.shared.store
     }
 
-    /// The other live nodes, with the job's owners first.
+    /// The other live nodes, in the order in which they are asked for content.
     async fn holders(&self, job: Option<JobId>) -> Vec<NodeId> {
         let read = self.shared.local.read(move |engine| {
             let me = engine.gossip().me();
@@ -139,20 +141,13 @@ impl Contents {
                     .find(|hosted| Some(hosted.job) == job)
                     .map(|hosted| hosted.owners.to_vec())
             };
-            let mut first = owned.or_else(hosted).unwrap_or_default();
-            let members = engine.gossip().members();
-            let live = members
-                .filter(|member| member.state.is_live())
-                .map(|member| member.node);
-            let live: Vec<NodeId> = live.collect();
-            first.retain(|node| live.contains(node));
-            let rest: Vec<NodeId> = live
-                .into_iter()
-                .filter(|node| !first.contains(node))
-                .collect();
-            first.extend(rest);
-            first.retain(|node| *node != me);
-            first
+            let owners = owned.or_else(hosted).unwrap_or_default();
+            let gossip = engine.gossip();
+            let live = gossip.members().filter(|member| member.state.is_live());
+            let others = live.map(|member| member.node).filter(|node| *node != me);
+            // A node without a route has no measured link, so it may be anywhere.
+            let is_near = |node: &NodeId| !gossip.is_remote(node) && gossip.has_route(node);
+            order_holders(others.collect(), &owners, is_near)
         });
         read.await.unwrap_or_default()
     }
@@ -190,5 +185,45 @@ impl Contents {
         let mut turns = turns.lock().unwrap_or_else(PoisonError::into_inner);
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         Arc::clone(turns.entry(name).or_default())
+    }
+}
+
+/// Orders nodes by site, and puts a job's owners first within each part. Only the owners are sure to have the job's
+/// files, so a large site must not push them beyond the number of holders that a download tries.
+fn order_holders(
+    mut nodes: Vec<NodeId>,
+    owners: &[NodeId],
+    is_near: impl Fn(&NodeId) -> bool,
+) -> Vec<NodeId> {
+    let owner_rank = |node: &NodeId| {
+        owners
+            .iter()
+            .position(|owner| owner == node)
+            .unwrap_or(owners.len())
+    };
+    nodes.sort_by_key(|node| (owner_rank(node), !is_near(node)));
+    let near = nodes.iter().copied().filter(|node| is_near(node));
+    let mut first: Vec<NodeId> = near.take(MAX_NEAR_HOLDERS).collect();
+    nodes.retain(|node| !first.contains(node));
+    first.extend(nodes);
+    first
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Orders the nodes up to `count`. Those with even numbers are at this site.
+    fn order(count: u8, owners: [u8; 2]) -> Vec<u8> {
+        let node = |tag| NodeId([tag; 32]);
+        let is_near = |node: &NodeId| node.0[0].is_multiple_of(2);
+        let ordered = order_holders((0..count).map(node).collect(), &owners.map(node), is_near);
+        ordered.iter().map(|node| node.0[0]).collect()
+    }
+
+    #[test]
+    fn this_site_is_asked_before_owners_at_other_sites() {
+        assert_eq!(order(6, [3, 4]), [4, 0, 2, 3, 1, 5]);
+        assert_eq!(order(200, [199, 3])[MAX_NEAR_HOLDERS..][..2], [199, 3]);
     }
 }
