@@ -9,6 +9,7 @@ use hyper::http::request;
 use hyper::upgrade::{self, OnUpgrade};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use starling_services::Prefer;
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 use tokio::time::timeout;
 
@@ -42,13 +43,14 @@ pub(crate) async fn forward<S: Site>(
     let is_safe = matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS);
     let is_safe = is_safe && body.is_end_stream();
     let mut tries = if is_safe { MAX_ATTEMPTS } else { 1 };
-    let route = Route {
+    let mut route = Route {
         host: &name,
         path: uri.path(),
         safe_target: uri
             .path_and_query()
             .filter(|_| is_safe)
             .map(|it| it.as_str()),
+        prefer: Prefer::Site,
     };
     let mut body = Some(body);
     let mut response = loop {
@@ -69,8 +71,11 @@ pub(crate) async fn forward<S: Site>(
             Ok(Ok(response)) => break response,
             Ok(Err(error)) => {
                 tracing::debug!(host = name, %error, "the connection to a task failed before its response");
-                if tries == 0 {
-                    return Err(StatusCode::BAD_GATEWAY.into());
+                match tries {
+                    0 => return Err(StatusCode::BAD_GATEWAY.into()),
+                    // Otherwise a broken task that is alone at this site would get every attempt.
+                    1 => route.prefer = Prefer::OtherSites,
+                    _ => {}
                 }
             }
             Err(_) => return Err(StatusCode::GATEWAY_TIMEOUT.into()),

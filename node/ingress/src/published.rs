@@ -11,7 +11,7 @@ use starling_services::{
     Connection, Endpoint, LocatedEndpoint, PendingRequest, Sleeper, Wait, WaitError,
 };
 use starling_wire::Publish;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::local::LocalNode;
 use crate::reply::Reply;
@@ -20,6 +20,8 @@ use crate::{Ingress, reply};
 
 /// Maximum time that a request waits for a ready task, for example while one is rescheduled.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after the start in which an unknown name may belong to a member that this node has not reached again yet.
+const REJOIN_TIME: Duration = Duration::from_secs(3);
 /// Time for which a name is remembered after its last ready task.
 const NAME_TTL: Duration = Duration::from_secs(3_600);
 /// Maximum number of remembered names.
@@ -70,11 +72,21 @@ fn best_match<'a>(names: &'a [Publish], host: &str, path: &str) -> Option<&'a Pu
 
 /// The cluster's published services.
 pub(crate) struct Published {
-    pub(crate) ingress: Ingress,
-    pub(crate) local: LocalNode,
+    ingress: Ingress,
+    local: LocalNode,
+    started: Instant,
 }
 
 impl Published {
+    pub(crate) fn new(ingress: Ingress, local: LocalNode) -> Self {
+        let started = Instant::now();
+        Self {
+            ingress,
+            local,
+            started,
+        }
+    }
+
     /// The ready tasks that can serve a request, each with its port, and the services with `sleep_after` that could.
     fn targets(&self, route: Route<'_>) -> (Vec<(LocatedEndpoint, u16)>, Vec<Sleeper>) {
         let services = &self.local.services;
@@ -124,7 +136,7 @@ impl Site for Published {
             let had_tasks = !tasks.is_empty();
             if had_tasks {
                 match services
-                    .connect_client(tasks, caller, is_health_check)
+                    .connect_client(tasks, route.prefer, caller, is_health_check)
                     .await
                 {
                     Ok(connected) => return Ok(connected),
@@ -133,7 +145,11 @@ impl Site for Published {
                     }
                 }
             } else if sleepers.is_empty() && !self.ingress.names().cover(host, route.path) {
-                return Err(StatusCode::NOT_FOUND.into());
+                let rejoined = self.started + REJOIN_TIME;
+                match timeout_at(rejoined, wait.next(&[], false)).await {
+                    Ok(Ok(())) if Instant::now() < rejoined => continue,
+                    _ => return Err(StatusCode::NOT_FOUND.into()),
+                }
             }
             if is_health_check {
                 if sleepers.iter().any(|sleeper| sleeper.is_asleep) {

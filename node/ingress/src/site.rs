@@ -3,7 +3,7 @@
 use axum::body::Body;
 use hyper::{Response, StatusCode};
 use starling_core::caller::Caller;
-use starling_services::PendingRequest;
+use starling_services::{PendingRequest, Prefer};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::reply::Reply;
@@ -15,6 +15,7 @@ pub(crate) struct Route<'a> {
     pub(crate) path: &'a str,
     /// The path and query, if the request has a safe method and no body, as a health check does.
     pub(crate) safe_target: Option<&'a str>,
+    pub(crate) prefer: Prefer,
 }
 
 /// Routes host names to tasks.

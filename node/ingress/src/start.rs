@@ -146,7 +146,7 @@ impl IngressListeners {
         let _keeps = AbortOnDropHandle::new(tokio::spawn(manager.run()));
         let server = Arc::new(Server {
             clients: ingress.0.clients.clone(),
-            site: Published { ingress, local },
+            site: Published::new(ingress, local),
             stop,
             open: TaskTracker::new(),
         });

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use axum::body::Body;
 use hyper::{Response, StatusCode};
 use starling_core::caller::Caller;
-use starling_services::PendingRequest;
+use starling_services::{PendingRequest, Prefer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -22,6 +22,8 @@ use crate::site::{Route, Site};
 #[derive(Default)]
 struct Tasks {
     addresses: Mutex<VecDeque<SocketAddr>>,
+    /// A task at another site.
+    remote: Option<SocketAddr>,
     counted: Arc<Mutex<Vec<u16>>>,
 }
 
@@ -41,7 +43,8 @@ impl Site for Tasks {
             addresses.rotate_left(1);
             *addresses.back().unwrap()
         };
-        let stream = TcpStream::connect(address).await;
+        let remote = self.remote.filter(|_| route.prefer == Prefer::OtherSites);
+        let stream = TcpStream::connect(remote.unwrap_or(address)).await;
         Ok((stream.map_err(|_| StatusCode::BAD_GATEWAY)?, None))
     }
 
@@ -56,7 +59,15 @@ impl Site for Tasks {
 
 /// Starts a server. Returns its address and the statuses that it counts.
 async fn serve(tasks: &[SocketAddr]) -> (SocketAddr, Arc<Mutex<Vec<u16>>>) {
+    serve_sites(tasks, None).await
+}
+
+async fn serve_sites(
+    tasks: &[SocketAddr],
+    remote: Option<SocketAddr>,
+) -> (SocketAddr, Arc<Mutex<Vec<u16>>>) {
     let site = Tasks {
+        remote,
         addresses: Mutex::new(tasks.iter().copied().collect()),
         ..Tasks::default()
     };
@@ -208,6 +219,20 @@ async fn only_safe_requests_are_retried_on_another_task() {
     let post = "POST / HTTP/1.1\r\nhost: app\r\ncontent-length: 1\r\n\r\nx";
     assert!(ask(post, "</html>\n").await.starts_with("HTTP/1.1 502"));
     assert_eq!(*counted.lock().unwrap(), [200, 502]);
+}
+
+#[tokio::test]
+async fn the_last_retry_goes_to_another_site() {
+    let dies = |mut stream: TcpStream| async move {
+        until(&mut stream, "\r\n\r\n").await;
+    };
+    let remote = task(|stream| respond_with(stream, "remote")).await;
+    let (address, _) = serve_sites(&[task(dies).await], Some(remote)).await;
+    let mut client = TcpStream::connect(address).await.unwrap();
+    let request = b"GET / HTTP/1.1\r\nhost: app\r\n\r\n";
+    client.write_all(request).await.unwrap();
+    let status = until(&mut client, "\r\n").await;
+    assert!(status.starts_with("HTTP/1.1 200"), "{status}");
 }
 
 #[tokio::test]

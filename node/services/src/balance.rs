@@ -1,6 +1,73 @@
 //! Chooses the task for a connection.
 
+use std::collections::BTreeMap;
+
 use rand::{Rng, RngExt as _};
+
+/// Maximum number of tasks of one rank that are tried for one connection.
+const MAX_ATTEMPTS: usize = 4;
+
+/// Where a task runs, relative to this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Location {
+    Node,
+    Site,
+    OtherSite,
+}
+
+/// The tasks that a connection tries first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Prefer {
+    /// Those on this node, and then those at its site.
+    Node,
+    /// Those at this node's site.
+    Site,
+    /// Those at other sites, because this site has failed to serve the request.
+    OtherSites,
+}
+
+impl Prefer {
+    /// Tasks of a lower rank are tried first.
+    pub(crate) const fn rank(self, location: Location) -> u8 {
+        match (self, location) {
+            (Self::Node, Location::Node) | (Self::OtherSites, Location::OtherSite) => 0,
+            (_, Location::Node | Location::Site) => 1,
+            (_, Location::OtherSite) => 2,
+        }
+    }
+}
+
+/// The tasks that a connection has not tried yet. Each rank has its own limit of attempts, so that any number of broken
+/// tasks cannot hide those of the next rank.
+pub(crate) struct Attempts<T> {
+    ranks: BTreeMap<u8, Vec<T>>,
+    /// Number of attempts at the lowest rank.
+    made: usize,
+}
+
+impl<T> Attempts<T> {
+    pub(crate) fn new(tasks: Vec<T>, rank: impl Fn(&T) -> u8) -> Self {
+        let mut ranks: BTreeMap<u8, Vec<T>> = BTreeMap::new();
+        for task in tasks {
+            ranks.entry(rank(&task)).or_default().push(task);
+        }
+        Self { ranks, made: 0 }
+    }
+
+    /// Removes the next task to try. `choose` returns an index into the tasks of the lowest rank.
+    pub(crate) fn take(&mut self, choose: impl FnOnce(&[T]) -> Option<usize>) -> Option<T> {
+        let mut lowest = self.ranks.first_entry()?;
+        let chosen = choose(lowest.get())?;
+        let task = lowest.get_mut().swap_remove(chosen);
+        self.made += 1;
+        if lowest.get().is_empty() || self.made == MAX_ATTEMPTS {
+            lowest.remove();
+            self.made = 0;
+        }
+        Some(task)
+    }
+}
 
 /// A ready task.
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +126,31 @@ mod tests {
             counts[chosen] += 1;
         }
         counts.map(|count| (count + 500) / 1_000)
+    }
+
+    /// The order of the attempts if all of them fail.
+    fn order(prefer: Prefer, tasks: &[Location]) -> Vec<Location> {
+        let mut attempts = Attempts::new(tasks.to_vec(), |task| prefer.rank(*task));
+        std::iter::from_fn(|| attempts.take(|_| Some(0))).collect()
+    }
+
+    #[test]
+    fn preferred_tasks_are_tried_before_all_others() {
+        use Location::{Node, OtherSite, Site};
+        let tasks = [OtherSite, Site, Node];
+        assert_eq!(order(Prefer::Node, &tasks), [Node, Site, OtherSite]);
+        assert_eq!(order(Prefer::Site, &tasks), [Site, Node, OtherSite]);
+        let tasks = [Site, OtherSite];
+        assert_eq!(order(Prefer::OtherSites, &tasks), [OtherSite, Site]);
+        assert_eq!(order(Prefer::Site, &[]), []);
+    }
+
+    #[test]
+    fn many_broken_tasks_at_this_site_do_not_hide_another_site() {
+        let mut tasks = vec![Location::Site; 20];
+        tasks.push(Location::OtherSite);
+        let order = order(Prefer::Site, &tasks);
+        assert_eq!(order[MAX_ATTEMPTS..], [Location::OtherSite]);
     }
 
     #[test]

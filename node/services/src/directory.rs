@@ -16,7 +16,7 @@ use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::assignments::Ports;
-use crate::balance::{Candidate, choose};
+use crate::balance::{Attempts, Candidate, Location, Prefer, choose};
 use crate::connection::{Channel, Connection, Key};
 use crate::endpoint::{Endpoint, EndpointSet, ServiceQuery, Sleeper};
 use crate::limit::ConnectionLimit;
@@ -29,10 +29,10 @@ use crate::wait::{Waker, Wakers};
 pub(crate) const BUFFER_SIZE: usize = 64 * 1024;
 /// Timeout for connecting to a task. The next task is tried afterwards.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a task at another site. Connecting takes two round trips, which may wait in a slow link's queue.
+const OTHER_SITE_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time to wait for the members' first endpoint reports.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of tasks tried for one connection.
-const MAX_ATTEMPTS: usize = 4;
 
 /// A ready task and its node.
 #[derive(Clone, Debug)]
@@ -58,6 +58,8 @@ struct Shared {
     wakers: Wakers,
     /// The endpoints of each other member. `None` if the subscription to that member has failed.
     remote_endpoints: Mutex<BTreeMap<NodeId, Option<EndpointSet>>>,
+    /// The live members at other sites.
+    other_sites: Mutex<BTreeSet<NodeId>>,
     meters: Meters,
     /// Whether this node runs an ingress, which also reports the placements that get no traffic.
     is_ingress: AtomicBool,
@@ -112,6 +114,7 @@ impl Directory {
             inbound: ConnectionLimit::inbound(),
             outbound: ConnectionLimit::outbound(),
             remote_endpoints: Mutex::default(),
+            other_sites: Mutex::default(),
             held: ConnectionLimit::held(),
             wakers: Wakers::default(),
             meters: Meters::default(),
@@ -277,7 +280,7 @@ impl Directory {
     }
 
     /// Connects to a port of a matching task. Port 0 selects the task's first port. Picks the less busy of two random
-    /// ready tasks, and tries another if the connection fails.
+    /// ready tasks at this site, and tries another if the connection fails. Other sites come last.
     pub(crate) async fn connect<W: Channel>(
         &self,
         query: &ServiceQuery,
@@ -305,33 +308,34 @@ impl Directory {
             };
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
-        let (preferred, others): (Vec<_>, Vec<_>) = ready
-            .into_iter()
-            .partition(|(located, _)| !query.local_first || located.node == self.shared.me);
-        let connected = match self.connect_to(preferred, caller, Purpose::Proxy).await {
-            Err(_) if !others.is_empty() => self.connect_to(others, caller, Purpose::Proxy).await,
-            connected => connected,
+        let prefer = match query.local_first {
+            true => Prefer::Node,
+            false => Prefer::Site,
         };
+        let connected = self.connect_to(ready, prefer, caller, Purpose::Proxy).await;
         connected.map(|(connection, _)| connection)
     }
 
     /// Connects to one of these tasks, each at its port.
     async fn connect_to<W: Channel>(
         &self,
-        mut ready: Vec<(LocatedEndpoint, u16)>,
+        ready: Vec<(LocatedEndpoint, u16)>,
+        prefer: Prefer,
         caller: Option<Caller>,
         purpose: Purpose,
     ) -> io::Result<(Connection<W>, Option<PendingRequest>)> {
         let since = Instant::now();
         let mut problem = io::Error::from(io::ErrorKind::NotFound);
-        for _ in 0..MAX_ATTEMPTS {
-            let Some((located, port)) = self.choose(&mut ready) else {
-                break;
+        let mut attempts = Attempts::new(ready, |(it, _)| prefer.rank(self.location(it.node)));
+        while let Some((located, port)) = attempts.take(|ready| self.choose(ready)) {
+            let within = match self.location(located.node) {
+                Location::Node | Location::Site => CONNECT_TIMEOUT,
+                Location::OtherSite => OTHER_SITE_CONNECT_TIMEOUT,
             };
             let endpoint = &located.endpoint;
             let host = endpoint.metering.as_ref().map(|_| located.node);
             let counted = self.meters().open(endpoint.key(), host, purpose);
-            let opened = timeout(CONNECT_TIMEOUT, W::open(self, &located, port, caller)).await;
+            let opened = timeout(within, W::open(self, &located, port, caller)).await;
             let late = || Err("the connection timed out".to_owned());
             match opened.unwrap_or_else(|_| late()) {
                 Ok(channel) => {
@@ -353,6 +357,7 @@ impl Directory {
     pub async fn connect_client(
         &self,
         ready: Vec<(LocatedEndpoint, u16)>,
+        prefer: Prefer,
         caller: Caller,
         is_health_check: bool,
     ) -> io::Result<(Connection, Option<PendingRequest>)> {
@@ -360,18 +365,27 @@ impl Directory {
             true => Purpose::HealthCheck,
             false => Purpose::Request,
         };
-        self.connect_to(ready, Some(caller), purpose).await
+        self.connect_to(ready, prefer, Some(caller), purpose).await
     }
 
-    /// Removes and returns the less busy of two random tasks.
-    fn choose(&self, ready: &mut Vec<(LocatedEndpoint, u16)>) -> Option<(LocatedEndpoint, u16)> {
+    fn location(&self, node: NodeId) -> Location {
+        if node == self.shared.me {
+            Location::Node
+        } else if lock(&self.shared.other_sites).contains(&node) {
+            Location::OtherSite
+        } else {
+            Location::Site
+        }
+    }
+
+    /// The index of the less busy of two random tasks.
+    fn choose(&self, ready: &[(LocatedEndpoint, u16)]) -> Option<usize> {
         let tasks = ready.iter().map(|(located, _)| Candidate {
             size: located.endpoint.size(),
             is_local: located.node == self.shared.me,
         });
         let open = |at: usize| self.open_to(ready[at].0.endpoint.key());
-        let chosen = choose(&tasks.collect::<Vec<_>>(), open, &mut rand::rng())?;
-        Some(ready.swap_remove(chosen))
+        choose(&tasks.collect::<Vec<_>>(), open, &mut rand::rng())
     }
 }
 
@@ -418,7 +432,8 @@ impl Directory {
     }
 
     /// Sets the live members, and discards the endpoints of all others.
-    pub(crate) fn set_members(&self, there: &BTreeSet<NodeId>) {
+    pub(crate) fn set_members(&self, there: &BTreeSet<NodeId>, other_sites: BTreeSet<NodeId>) {
+        *lock(&self.shared.other_sites) = other_sites;
         lock(&self.shared.remote_endpoints).retain(|node, _| there.contains(node));
         let count = Some(there.len());
         let members = &self.shared.members;

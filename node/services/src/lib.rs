@@ -51,6 +51,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use balance::Prefer;
 pub use connection::Connection;
 pub use directory::{Directory, LocatedEndpoint};
 pub use endpoint::{Endpoint, Metering, Sleeper};

@@ -42,9 +42,9 @@ pub(crate) async fn follow(directory: Directory, mut enabled: watch::Receiver<bo
 async fn follow_members(directory: &Directory) {
     let mut subscriptions: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
     loop {
-        if let Ok(there) = directory.engine().read(others).await {
+        if let Ok((there, other_sites)) = directory.engine().read(others).await {
             subscriptions.retain(|node, _| there.contains(node));
-            directory.set_members(&there);
+            directory.set_members(&there, other_sites);
             for node in there {
                 subscriptions.entry(node).or_insert_with(|| {
                     AbortOnDropHandle::new(tokio::spawn(subscribe(directory.clone(), node)))
@@ -55,13 +55,17 @@ async fn follow_members(directory: &Directory) {
     }
 }
 
-fn others(engine: &Engine) -> BTreeSet<NodeId> {
+/// The other live members, and those among them that are at other sites.
+fn others(engine: &Engine) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
     let me = engine.gossip().me();
     let members = engine.gossip().members();
     let others = members.filter(|member| {
         member.node != me && matches!(member.state, MemberState::Alive | MemberState::Suspect)
     });
-    others.map(|member| member.node).collect()
+    let others: BTreeSet<_> = others.map(|member| member.node).collect();
+    let remote = others.iter().filter(|node| engine.gossip().is_remote(node));
+    let remote = remote.copied().collect();
+    (others, remote)
 }
 
 /// Subscribes to a member, and retries until aborted.

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::client::{ask, get};
-use super::{listeners, service};
+use super::{free_port, listeners, service};
 use crate::containers::running::in_container;
 use crate::containers::runtime::Runtime;
 use crate::partitions::wires;
@@ -117,6 +117,53 @@ async fn requests_reach_tasks_on_other_nodes_by_name_and_path() {
     // The name was published until recently, so the status is 503 rather than 404.
     let response = ask(at, get("app.example.com", "/")).await.unwrap();
     assert_eq!(response.status, StatusCode::SERVICE_UNAVAILABLE);
+    world.end().await;
+}
+
+#[tokio::test]
+async fn requests_stay_at_their_site_while_a_task_there_accepts_them() {
+    let mut world = World::with(3, &FLAGS).await;
+    for (at, site) in ["a", "a", "b"].into_iter().enumerate() {
+        world.keep_address(at).await;
+        world.fleet.members[at]
+            .flags
+            .push(format!("--label=site={site}"));
+        world.fleet.hang_up(at).await.unwrap();
+        world.boot(at).await;
+        world.formed(3).await;
+    }
+    let (at, _) = listeners(&world, 0).await;
+    let submit = async |job| world.client(0).submit(&job).await.unwrap().job;
+    // The nodes that have responded to a series of requests.
+    let responders = async || {
+        let mut nodes = std::collections::BTreeSet::new();
+        for _ in 0..30 {
+            let response = ask(at, get("app.example.com", "/")).await.unwrap();
+            assert_eq!(response.status, StatusCode::OK, "{response:?}");
+            nodes.extend(response.text.split(' ').next().map(str::to_owned));
+        }
+        Vec::from_iter(nodes)
+    };
+    submit(service("remote", 2, &["app.example.com"])).await;
+    all_answer(at, "app.example.com", "/", 1).await;
+
+    // This task is ready, but nothing listens on its published port.
+    let name = format!("app.example.com={}", free_port());
+    submit(service("refuses", 1, &[&name, "refuses.example.com"])).await;
+    all_answer(at, "refuses.example.com", "/", 1).await;
+    assert_eq!(responders().await, ["node-2"]);
+
+    let near = submit(service("near", 1, &["app.example.com"])).await;
+    until("all requests stay at the site", SOON, async || {
+        let nodes = responders().await;
+        (nodes == ["node-1"])
+            .then_some(())
+            .ok_or_else(|| format!("{nodes:?}"))
+    })
+    .await;
+    world.cli(0, &["stop", &near]).await.ok();
+    world.over(0, &near).await;
+    assert_eq!(responders().await, ["node-2"]);
     world.end().await;
 }
 
