@@ -136,7 +136,11 @@ async fn other_owners_keep_working_while_one_disk_is_full() {
     let job = ["--count", "6", "--", "true"];
     let before = world.submit(2, &job).await;
     all_succeeded_once(&world.over(2, &before).await, 6);
-    // These tasks are running on the node when its disk fills, and finish afterwards.
+    // These tasks are running on the node when its disk fills, and finish afterwards. Their ends free some space, so a
+    // lock delays them.
+    let gate = world.root().join("gate");
+    let lock = File::create(&gate).unwrap();
+    lock.lock().unwrap();
     let there = [
         "--count",
         "60",
@@ -145,8 +149,10 @@ async fn other_owners_keep_working_while_one_disk_is_full() {
         "--constraint",
         "name=node-2",
         "--",
-        "sleep",
-        "3",
+        "flock",
+        "--shared",
+        gate.to_str().unwrap(),
+        "true",
     ];
     let running = world.submit(0, &there).await;
     world
@@ -181,6 +187,7 @@ async fn other_owners_keep_working_while_one_disk_is_full() {
             .node_when(at, "node-2", SOON, |node| node.free.disk == 0)
             .await;
     }
+    lock.unlock().unwrap();
     let finished = world.over(0, &running).await;
     all_succeeded_once(&finished, 60);
     assert!(
