@@ -39,7 +39,7 @@ impl Gossip {
         may_differ && live.any(|member| self.is_remote(&member.node))
     }
 
-    /// Whether two members are at one site. Without labels, this node can only tell which members are at its own.
+    /// Whether two members are at one site. Without labels, this node knows only which members are at its own.
     pub fn share_site(&self, a: &NodeId, b: &NodeId) -> bool {
         let label = |node| self.member(node)?.fixed?.labels.get(SITE_LABEL);
         // A large cluster measures only a few links, which would single out arbitrary members.
