@@ -27,6 +27,7 @@ use starling_types::observation::{ALL, FORGET};
 use starling_types::{Freshness, NodeId, Observation, OpenObservation, Time};
 
 use digest::Digest;
+use measured::STALE_AGE;
 
 pub(crate) use aggregate::AggregateStore;
 pub(crate) use measured::{Added, Measured};
@@ -91,6 +92,8 @@ pub struct Observations {
     changed: BTreeSet<(String, String)>,
     /// The tags that changed since [`Observations::take_unsaved`].
     unsaved: BTreeSet<u64>,
+    /// Whether one of those changes does more than renew a stale observation.
+    has_unsaved_news: bool,
 }
 
 impl Observations {
@@ -105,18 +108,23 @@ impl Observations {
             digest: Digest::default(),
             changed: BTreeSet::new(),
             unsaved: BTreeSet::new(),
+            has_unsaved_news: false,
         }
     }
 
     /// Inserts an observation in O(log n) time.
     pub fn insert(&mut self, open: Arc<OpenObservation>) -> Taken {
         let tag = open.tag;
+        let mut is_renewal = false;
         if let Some(stored) = self.cells.get(&tag) {
             if stored.fresh >= open.fresh {
                 return Taken::Known;
             }
+            let age = summary::measured_at(&open).since(summary::measured_at(stored));
+            is_renewal = age >= STALE_AGE && open.seen.column != FORGET;
             self.remove(tag);
         }
+        self.has_unsaved_news |= !is_renewal;
         let node = open.seen.node;
         self.add(open);
         let crowded = |ranks: Option<&BTreeSet<Rank>>, most: usize| {
@@ -211,6 +219,7 @@ impl Observations {
         for tag in &tags {
             self.unsaved.remove(tag);
         }
+        self.has_unsaved_news = !self.unsaved.is_empty();
         let stored = |tag| self.cells.get(&tag).map(|open| &**open);
         tags.into_iter().map(|tag| (tag, stored(tag))).collect()
     }
@@ -225,6 +234,7 @@ impl Observations {
         self.unsaved.clear();
         let stray = tags.iter().filter(|tag| !self.cells.contains_key(tag));
         self.unsaved.extend(stray);
+        self.has_unsaved_news = !self.unsaved.is_empty();
     }
 
     fn add(&mut self, open: Arc<OpenObservation>) {

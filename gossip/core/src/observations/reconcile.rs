@@ -29,6 +29,9 @@ const MAX_LISTED_PER_SPAN: usize = 24;
 const MAX_INVALID_PER_MESSAGE: usize = 4;
 /// Maximum number of observations saved at a time.
 const SAVE_BATCH: usize = 128;
+/// Delay before renewed observations are saved. Each host of an idle service renews one every hour, and every save wears
+/// the flash storage of all nodes.
+const RENEWAL_SAVE_DELAY: Duration = Duration::from_secs(1_800);
 /// The first publication in a cell is delayed randomly by up to one second per this many members, so that most other
 /// observers receive it in time to suppress their own.
 const MEMBERS_PER_SECOND: usize = 8;
@@ -246,8 +249,12 @@ impl Gossip {
 
     fn set_save(&mut self, now: Time) {
         if self.table.unsaved() > 0 {
-            let at = now + self.config.save_period;
-            self.timers.set_if_idle(Timer::Save, at);
+            let delay = if self.table.has_unsaved_news {
+                self.config.save_period
+            } else {
+                self.config.save_period.max(RENEWAL_SAVE_DELAY)
+            };
+            self.timers.set_sooner(Timer::Save, now + delay);
         }
     }
 

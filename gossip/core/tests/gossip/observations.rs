@@ -180,6 +180,28 @@ fn observations_survive_a_restart() {
 }
 
 #[test]
+fn renewed_observations_are_saved_late_or_with_the_next_news() {
+    let mut world = World::settled(12, 3);
+    let is_saved_soon = |world: &mut World, class: &str| {
+        let before = world.nodes[1].saved.clone();
+        measure(world, 0, class, "platform:a", 1.0);
+        world.run(60 * SECOND);
+        assert!(are_equal(world));
+        world.nodes[1].saved != before
+    };
+    assert!(is_saved_soon(&mut world, "web"));
+    assert!(is_saved_soon(&mut world, "db"));
+    world.run(3_600 * SECOND);
+    let old = world.nodes[1].saved.clone();
+    assert!(!is_saved_soon(&mut world, "web"));
+    world.run(1_800 * SECOND);
+    assert_ne!(world.nodes[1].saved, old);
+    assert!(!is_saved_soon(&mut world, "db"));
+    assert!(is_saved_soon(&mut world, "new"));
+    assert_eq!(world.nodes[1].gossip.observations().unsaved(), 0);
+}
+
+#[test]
 fn observations_survive_a_clock_that_is_set_late() {
     const DAY: i64 = 24 * 3_600;
     let set = |world: &mut World, index| {
