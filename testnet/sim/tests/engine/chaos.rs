@@ -71,6 +71,27 @@ fn jobs_finish_across_slow_and_stalling_links() {
 }
 
 #[test]
+fn a_finished_job_is_handed_to_an_owner_that_reaches_its_hosts() {
+    for seed in [87, 92, 1_116, 2_856] {
+        run(seed, FaultProfile::Remote);
+    }
+}
+
+#[test]
+fn a_former_owner_without_a_route_learns_that_the_job_has_finished() {
+    for seed in [149, 362] {
+        run(seed, FaultProfile::Remote);
+    }
+}
+
+#[test]
+fn a_metered_node_soon_learns_that_a_member_without_a_route_has_returned() {
+    for seed in [263, 1_074, 1_746] {
+        run(seed, FaultProfile::Remote);
+    }
+}
+
+#[test]
 fn one_version_of_a_service_is_left() {
     seeds(60).for_each(|seed| run(seed, FaultProfile::Updated));
 }
