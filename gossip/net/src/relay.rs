@@ -281,7 +281,7 @@ mod tests {
         let mut swarm = behaviour::swarm(
             &Keypair::generate_ed25519(),
             &config,
-            crate::Pings::Enabled,
+            Pings::Enabled,
             &router,
         )
         .unwrap();
