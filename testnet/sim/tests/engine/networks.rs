@@ -188,7 +188,7 @@ fn nodes_without_a_route_are_neither_hosts_nor_owners_and_are_named() {
 }
 
 #[test]
-fn a_metered_node_shares_pings_with_one_neighbour_and_rarely_compares_projects() {
+fn a_metered_node_shares_pings_with_one_neighbour_and_rarely_hears_of_projects_and_versions() {
     let (mut world, nodes) = remote(1, labelled(5, LINK_LABEL, METERED), 40);
     let command = starling_engine::Command::SetProject {
         name: "home".into(),
@@ -196,7 +196,13 @@ fn a_metered_node_shares_pings_with_one_neighbour_and_rarely_compares_projects()
         quota: starling_placement::Amounts::default(),
     };
     world.command(nodes[1], command);
+    let mut service = pinned("n1");
+    (service.command[1], service.restart) = ("36000000".into(), Restart::Always);
+    service.replaces = world.submit(nodes[1], service.clone()).ok();
+    world.run_for(10 * SECOND);
+    let update = world.submit(nodes[1], service).unwrap();
     world.run_for(600 * SECOND);
+    assert!(world.job(nodes[1], update).unwrap().update.complete);
     let (metered, (tap, frames)) = (nodes[0], std::sync::mpsc::channel());
     world.loses = Some(Box::new(move |from, to, _| {
         if from == metered || to == metered {

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use starling_gossip::is_metered;
 use starling_wire::jobs::JobMessage;
 use starling_wire::update::{MAX_VERSIONS, ServiceVersion, Versions};
 use starling_wire::{JobId, NodeId};
@@ -22,6 +23,8 @@ use crate::versions::knows_v7;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of members that get a report of current versions with each audit.
 const REPORT_FANOUT: usize = 4;
+/// Only one audit in this many reports over a metered link. It is prime, so that all members get their turn.
+const METERED_AUDITS: u32 = 31;
 /// Maximum number of members that are asked for the earlier job.
 const QUERY_FANOUT: usize = 64;
 
@@ -44,7 +47,12 @@ impl Owner {
         if current.is_empty() {
             return;
         }
-        for node in self.next_members(REPORT_FANOUT, ctx) {
+        let mut nodes = self.next_members(REPORT_FANOUT, ctx);
+        if !self.liveness.audits().is_multiple_of(METERED_AUDITS) {
+            let fixed = |node: &NodeId| ctx.gossip.member(node)?.fixed;
+            nodes.retain(|node| ![ctx.me, *node].iter().filter_map(fixed).any(is_metered));
+        }
+        for node in nodes {
             for chunk in current.chunks(MAX_VERSIONS) {
                 ctx.send(node, JobMessage::Versions(Versions::report(chunk.to_vec())));
             }
