@@ -2,6 +2,7 @@
 //! (SIGKILL to the daemon, runner and tasks) or partitioned (all its packets are dropped). It may be a host of tasks,
 //! the acting owner of their job, or both.
 
+use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use starling_api::{Client, JobRequest, PartitionView, TaskState, TaskView};
@@ -17,8 +18,8 @@ const PARTITION: &str = "a node is partitioned";
 const NODES: usize = 5;
 /// Tasks of the job for each node that may run them.
 const TASKS: usize = 5;
-/// Time between two partitions, so that they are recorded separately.
-const PARTITION_INTERVAL: Duration = Duration::from_secs(12);
+/// Time in which the nodes of a new cluster measure their links.
+const SETTLE: Duration = Duration::from_secs(1);
 /// Interval at which the job is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -54,24 +55,19 @@ struct Loss {
 /// Measures recovery after a node is killed.
 pub(crate) async fn kills(report: &mut Report, scale: &Scale) -> Result<(), BenchError> {
     for nodes in scale.recovery_clusters {
-        let mut world = World::start(&scale.exe, *nodes).await?;
-        // A node that is killed right after joining has not yet stored the peers that it needs to rejoin.
-        tokio::time::sleep(scale.settle).await;
         for role in [Role::Host, Role::Owner, Role::Both] {
             let mut losses = Vec::new();
             for _ in 0..scale.kills {
+                let mut world = fresh_cluster(&scale.exe, *nodes).await?;
                 let job = Job::running(&world, role).await?;
-                let victim = job.victim;
                 let began = Instant::now();
-                world.fleet.kill(victim, false);
+                world.fleet.kill(job.victim, false);
                 losses.push(job.moved(began).await?);
                 job.end().await?;
-                world.fleet.boot(victim).await?;
-                formed(&world).await?;
+                world.stop().await;
             }
             report_losses(report, role, role.killed(), *nodes, 1.5, &losses);
         }
-        world.stop().await;
     }
     Ok(())
 }
@@ -89,10 +85,9 @@ pub(crate) async fn partitions(report: &mut Report, scale: &Scale) -> Result<(),
     let exe = network
         .program(dir.path(), &scale.exe)
         .map_err(BenchError::io("cannot write the wrapper script"))?;
-    let world = World::start(&exe, NODES).await?;
-    tokio::time::sleep(scale.settle).await;
     let (mut losses, mut healings) = (Vec::new(), Vec::new());
     for _ in 0..scale.partitions {
+        let world = fresh_cluster(&exe, NODES).await?;
         let job = Job::running(&world, Role::Host).await?;
         let victim = job.victim;
         let (began, at) = (Instant::now(), SystemTime::now());
@@ -104,11 +99,9 @@ pub(crate) async fn partitions(report: &mut Report, scale: &Scale) -> Result<(),
             .reconnect(victim)
             .map_err(|error| BenchError::Wrong(error.to_string()))?;
         healings.push(job.deduplicated(at).await?);
-        formed(&world).await?;
         job.end().await?;
-        tokio::time::sleep(PARTITION_INTERVAL).await;
+        world.stop().await;
     }
-    world.stop().await;
     report_losses(report, Role::Host, PARTITION, NODES, 3.0, &losses);
     report_healings(report, &healings);
     Ok(())
@@ -140,10 +133,11 @@ fn report_healings(report: &mut Report, healings: &[Healing]) {
     add("total duplicate time", "s", |h| h.both);
 }
 
-async fn formed(world: &World) -> Result<(), BenchError> {
-    world.fleet.formed(world.members().len()).await?;
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    Ok(())
+/// Each loss gets its own cluster, because owners wait longer for a node that they lose repeatedly.
+async fn fresh_cluster(exe: &Path, nodes: usize) -> Result<World, BenchError> {
+    let world = World::start(exe, nodes).await?;
+    tokio::time::sleep(SETTLE).await;
+    Ok(world)
 }
 
 fn report_losses(
