@@ -181,7 +181,8 @@ impl Gossip {
                 self.exchange_backoff = (self.exchange_backoff * 2).min(MAX_BACKOFF);
                 return;
             }
-            let all = self.links.is_fresh(&from);
+            // A metered node has no other exchange soon that would find an older record which it lacks.
+            let all = self.links.is_fresh(&from) || self.has_metered_link(&from);
             if all && self.budget.available(now) < MIN_EXCHANGE_BUDGET {
                 self.introduce(now, from, out);
             }
@@ -240,11 +241,14 @@ impl Gossip {
 
     /// A live member with a metered link opens its exchanges itself, at its own pace.
     fn may_open_exchange(&self, peer: &NodeId) -> bool {
+        !self.has_metered_link(peer) || is_metered(&self.own.fixed)
+    }
+
+    fn has_metered_link(&self, peer: &NodeId) -> bool {
         let entry = self.view.get(peer).filter(|entry| entry.state.is_live());
-        let is_spared = entry
+        entry
             .and_then(|it| self.fixed_of(it))
-            .is_some_and(is_metered);
-        !is_spared || is_metered(&self.own.fixed)
+            .is_some_and(is_metered)
     }
 
     fn open_exchange(&mut self, now: Time, peer: NodeId, out: &mut Vec<Output>) {

@@ -72,7 +72,7 @@ fn jobs_finish_across_slow_and_stalling_links() {
 
 #[test]
 fn a_finished_job_is_handed_to_an_owner_that_reaches_its_hosts() {
-    for seed in [87, 92, 1_116, 2_856] {
+    for seed in [87, 92, 1_116, 2_856, 3_284, 7_084] {
         run(seed, FaultProfile::Remote);
     }
 }
@@ -85,8 +85,8 @@ fn a_former_owner_without_a_route_learns_that_the_job_has_finished() {
 }
 
 #[test]
-fn a_metered_node_soon_learns_that_a_member_without_a_route_has_returned() {
-    for seed in [263, 1_074, 1_746] {
+fn a_metered_node_soon_learns_of_members_without_a_route() {
+    for seed in [263, 718, 1_074, 1_746] {
         run(seed, FaultProfile::Remote);
     }
 }

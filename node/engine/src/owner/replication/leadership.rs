@@ -164,6 +164,8 @@ impl Owner {
             grace: self.liveness.grace_period(&job.actor, ctx.now),
         };
         job.begin_term(ctx.me, 0);
+        // The job did not come back by a handover, so another one is no loop.
+        self.replication.unrouted.remove(&id);
         let mut pause = ctx.config.takeover;
         if ctx.gossip.member_count() > MAX_BROADCAST {
             // The hosts are not notified, and must detect the owner's failure themselves.
