@@ -7,17 +7,17 @@ use crate::plan::CachedNode;
 
 /// The penalty for running away from the services that a job uses, or else from the node that accepted it. A score of 1
 /// is a task's best speed, and an idle node scores at most 0.4 more than a full one.
-const AWAY_PENALTY: f64 = 0.3;
+const REMOTE_PENALTY: f64 = 0.3;
 /// The greatest penalty for copying a job's files to another site. Half of it applies at [`HALF_PENALTY_BYTES`].
 const MAX_COPY_PENALTY: f64 = 0.5;
 const HALF_PENALTY_BYTES: f64 = 16.0 * 1024.0 * 1024.0;
 
 /// The amount by which a node's score is lowered. `bytes` is the size of the files that must be copied to its site.
 #[allow(clippy::cast_precision_loss)]
-pub fn penalty(is_away: bool, bytes: u64) -> f64 {
+pub fn penalty(is_elsewhere: bool, bytes: u64) -> f64 {
     let bytes = bytes as f64;
-    let away = if is_away { AWAY_PENALTY } else { 0.0 };
-    away + MAX_COPY_PENALTY * bytes / (bytes + HALF_PENALTY_BYTES)
+    let distance = if is_elsewhere { REMOTE_PENALTY } else { 0.0 };
+    distance + MAX_COPY_PENALTY * bytes / (bytes + HALF_PENALTY_BYTES)
 }
 
 /// Removes the nodes that have a greater penalty than the best one, unless the others cannot take all `tasks`.

@@ -137,6 +137,19 @@ impl Machine {
 }
 
 impl Options {
+    /// Makes the machines one site, whatever their latency. A cluster beyond the link limit needs no label for that.
+    #[must_use]
+    pub fn at_one_site(mut self) -> Self {
+        if self.machines.len() <= self.config.gossip.link_limit {
+            for machine in &mut self.machines {
+                machine
+                    .labels
+                    .push((starling_gossip::SITE_LABEL.into(), "a".into()));
+            }
+        }
+        self
+    }
+
     /// Lets all machines run jobs with sizing settings, and gives the first `ingresses` of them an ingress.
     pub fn enable_sizing(&mut self, ingresses: usize) {
         let capabilities = [

@@ -11,7 +11,7 @@ use starling_engine::{
     CommandError, Config, Effects, Engine, Event, HostSample, Input, Reply, RequestId, Saved,
     invariant,
 };
-use starling_gossip::{SITE_LABEL, Seed};
+use starling_gossip::Seed;
 use starling_placement::Resources;
 use starling_wire::{Message, NodeId, TaskId, Time};
 use twox_hash::XxHash3_64;
@@ -67,17 +67,6 @@ impl Options {
             acquaintances: 1,
             helpers: 0,
         }
-    }
-
-    /// Makes the machines one site, whatever their latency. A cluster beyond the link limit needs no label for that.
-    #[must_use]
-    pub fn at_one_site(mut self) -> Self {
-        if self.machines.len() <= self.config.gossip.link_limit {
-            for machine in &mut self.machines {
-                machine.labels.push((SITE_LABEL.into(), "a".into()));
-            }
-        }
-        self
     }
 
     /// Sets the minimum and maximum sync time of every disk.

@@ -32,8 +32,8 @@ impl Placer<'_> {
         let sizes = job.spec.files.iter().map(|file| file.size);
         let bytes = sizes.fold(0, u64::saturating_add);
         let penalty = |node: &NodeId| {
-            let is_away = !homes.iter().any(|home| gossip.share_site(home, node));
-            site::penalty(is_away, if gossip.is_remote(node) { bytes } else { 0 })
+            let is_elsewhere = !homes.iter().any(|home| gossip.share_site(home, node));
+            site::penalty(is_elsewhere, if gossip.is_remote(node) { bytes } else { 0 })
         };
         ctx.knowledge.judge(&ctx.config.policy, |fit| {
             site::keep_nearest(view, need, tasks, fit, penalty);
