@@ -29,6 +29,7 @@ async fn runs(world: &World, at: usize, job: &str, count: u32) {
 }
 
 #[tokio::test]
+#[ignore = "needs builds of the released versions"]
 async fn a_mixed_version_cluster_runs_jobs_and_survives_the_loss_of_owners() {
     for old in released() {
         mixed_cluster(&old).await;
@@ -92,6 +93,7 @@ async fn mixed_cluster(old: &Path) {
 }
 
 #[tokio::test]
+#[ignore = "needs builds of the released versions"]
 async fn an_upgrade_keeps_results_and_running_tasks() {
     for old in released() {
         upgrade(&old).await;
@@ -129,6 +131,7 @@ async fn upgrade(old: &Path) {
 }
 
 #[tokio::test]
+#[ignore = "needs builds of the released versions"]
 async fn a_cluster_is_upgraded_and_locked_without_restarting_a_task() {
     // The latest release. The test of upgrades covers the earlier ones.
     if let Some(old) = released().pop() {
@@ -222,6 +225,7 @@ async fn estimate(world: &World, class: &str) -> Result<f64, String> {
 }
 
 #[tokio::test]
+#[ignore = "needs builds of the released versions"]
 async fn estimates_survive_an_upgrade_and_adapt_to_new_observations() {
     for old in released() {
         upgrade_with_classes(&old).await;
