@@ -44,10 +44,10 @@ const READ_BUFFER: usize = 32 << 10;
 #[cfg(target_os = "linux")]
 const MAX_UNSENT: u32 = 32 << 10;
 
-/// Yamux grows a stream's window into whatever remains of 1 GiB after reserving 256 KiB for every permitted stream.
-/// This limit leaves nothing, so windows stay at 256 KiB, which bounds the cost of a stalled reader. The actual number
-/// of streams is limited elsewhere.
-const YAMUX_STREAMS: usize = 4096;
+/// Yamux grows the window of a stream whose reader keeps up, into whatever remains of 1 GiB after reserving 256 KiB for
+/// every permitted stream. This limit leaves 16 MiB per connection, which bounds the cost of stalled readers and fills
+/// 1 Gbit/s at a round trip of 60 ms. The actual number of streams is limited elsewhere.
+const YAMUX_STREAMS: usize = 4096 - 64;
 
 /// Why a peer failed the handshake.
 #[derive(Debug, thiserror::Error)]
