@@ -10,6 +10,7 @@ use starling_wire::route::IpRange;
 use crate::basic_auth::Passwords;
 use crate::forward::forward;
 use crate::head::{self, ClientInfo, Origin};
+use crate::pool::Pool;
 use crate::reply::{self, Reply};
 use crate::routing::Match;
 use crate::site::Site;
@@ -22,6 +23,7 @@ pub(crate) struct Handler<S> {
     /// The port in redirects to HTTPS.
     pub(crate) https_port: u16,
     pub(crate) passwords: Passwords,
+    pub(crate) pool: Pool,
 }
 
 impl<S: Site> Handler<S> {
@@ -64,7 +66,7 @@ impl<S: Site> Handler<S> {
             head::set(&mut parts.headers, name, value);
         }
         let (request, route) = (Request::from_parts(parts, body), (&matched, &*host, &*path));
-        let mut response = forward(&self.site, request, route, client.caller, hold).await?;
+        let mut response = forward(self, request, route, client.caller, hold).await?;
         for (name, value) in &options.response_headers {
             head::set(response.headers_mut(), name, value);
         }

@@ -160,10 +160,6 @@ pub(crate) fn for_task(
     }
     let origin = set_forwarding_headers(headers, host, client, trusted_proxies);
     set(headers, HOST.as_str(), host);
-    if !upgrades(headers) {
-        // Each request uses its own connection to the task.
-        headers.insert(CONNECTION, HeaderValue::from_static("close"));
-    }
     request.version = Version::HTTP_11;
     origin
 }
@@ -283,7 +279,6 @@ mod tests {
             .collect();
         lines.sort();
         let expected = [
-            "connection: close",
             "content-length: 3",
             "cookie: a",
             "host: App.example.com:8080",

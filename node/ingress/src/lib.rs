@@ -4,7 +4,7 @@
 //! ```text
 //!   port 80 ──┐                     ┌ path, routing, basic_auth, forward_auth
 //!             ├─ server ── handler ─┤
-//!   port 443 ─┘    │                └ forward ── published ── services: a connection to a task
+//!   port 443 ─┘    │                └ forward ── pool, published ── services: a connection to a task
 //!      certificates ◀── manager ── acme: the certificate authority
 //!                          └────── calls: other ingress nodes
 //! ```
@@ -26,6 +26,7 @@ mod head;
 mod local;
 mod manager;
 mod path;
+mod pool;
 mod published;
 mod reply;
 mod routing;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use starling_core::caller::Caller;
 use starling_services::{
-    Connection, Endpoint, LocatedEndpoint, PendingRequest, RouteTable, Sleeper, Wait, WaitError,
+    Connection, Endpoint, LocatedEndpoint, RouteTable, Sleeper, Stream, Wait, WaitError,
 };
 use starling_wire::JobId;
 use starling_wire::route::{Route, RouteOptions};
@@ -19,7 +19,7 @@ use crate::certificates::CertificateDir;
 use crate::local::LocalNode;
 use crate::reply::Reply;
 use crate::routing::{Match, best_matches};
-use crate::site::{Destination, Site};
+use crate::site::{Connected, Destination, Site};
 
 /// Maximum time that a request waits for a ready task, for example while one is rescheduled.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -149,7 +149,8 @@ impl Published {
 }
 
 impl Site for Published {
-    type Stream = Connection;
+    type Stream = Stream;
+    type Named = Connection;
 
     async fn route(&self, host: &str, path: &str) -> Option<Match> {
         let mut matches = self.matches(host, path).await;
@@ -170,7 +171,7 @@ impl Site for Published {
         &self,
         destination: Destination<'_>,
         caller: Caller,
-    ) -> Result<(Connection, Option<PendingRequest>), Reply> {
+    ) -> Result<Connected<Stream>, Reply> {
         let Destination { host, path, .. } = destination;
         let (services, route) = (&self.local.services, destination.matched.route());
         let mut wait = Wait::new(services, READY_TIMEOUT);
@@ -190,11 +191,19 @@ impl Site for Published {
             let is_health_check = sleepers.iter().any(|it| is_health_path(&it.endpoint));
             let had_tasks = !tasks.is_empty();
             if had_tasks {
+                let (prefer, idle) = (destination.prefer, |backend| destination.idle(backend));
                 match services
-                    .connect_client(tasks, destination.prefer, caller, is_health_check)
+                    .connect_client(tasks, prefer, caller, is_health_check, idle)
                     .await
                 {
-                    Ok(connected) => return Ok(connected),
+                    Ok((connection, pending)) => {
+                        let (channel, counted) = connection.into_parts();
+                        return Ok(Connected {
+                            channel,
+                            counted: Some(counted),
+                            pending,
+                        });
+                    }
                     Err(error) => {
                         tracing::debug!(host, %error, "cannot connect to a published service");
                     }

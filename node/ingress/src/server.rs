@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, Version};
@@ -23,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::clients::{ClientLimits, ClientPermit};
+use crate::forward::holding;
 use crate::handler::Handler;
 use crate::head::ClientInfo;
 use crate::reply::Reply;
@@ -177,12 +177,8 @@ impl<S: Site> Server<S> {
         };
         let response = response.unwrap_or_else(Reply::into_response);
         self.handler.site.count(response.status());
-        // The request is in progress until its response body, which owns this closure, is dropped.
-        let guards = move |error| {
-            let _ = (&stream, &open);
-            error
-        };
-        response.map(|body| Body::new(body.map_err(guards)))
+        // The request is in progress until its response body is dropped.
+        response.map(|body| holding(body, (stream, open)))
     }
 }
 

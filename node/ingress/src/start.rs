@@ -22,6 +22,7 @@ use crate::clients::ClientLimits;
 use crate::handler::Handler;
 use crate::local::LocalNode;
 use crate::manager::CertificateManager;
+use crate::pool::Pool;
 use crate::published::Published;
 use crate::server::Server;
 
@@ -196,6 +197,7 @@ impl IngressListeners {
                 trusted_proxies: self.trusted_proxies,
                 https_port: self.https_port,
                 passwords: Passwords::default(),
+                pool: Pool::default(),
             },
             stop,
             open: TaskTracker::new(),
@@ -203,6 +205,7 @@ impl IngressListeners {
         let recorder = Arc::clone(&server);
         let record = async move { recorder.handler.site.record().await };
         let _records = AbortOnDropHandle::new(tokio::spawn(record));
+        let _expires = AbortOnDropHandle::new(tokio::spawn(server.handler.pool.clone().expire()));
         tokio::join!(
             Arc::clone(&server).serve(self.plain, None),
             Arc::clone(&server).serve(self.secure, Some(self.tls)),

@@ -1,6 +1,7 @@
 //! Tests of the ingress server, with plain loopback servers as tasks.
 
 mod options;
+mod pool;
 mod protocols;
 
 use std::collections::VecDeque;
@@ -10,8 +11,9 @@ use std::sync::{Arc, Mutex};
 
 use hyper::StatusCode;
 use starling_core::caller::Caller;
-use starling_services::{PendingRequest, Prefer};
+use starling_services::{Prefer, Reusable};
 use starling_wire::route::Route;
+use starling_wire::{JobId, TaskId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -20,11 +22,12 @@ use tokio_util::task::TaskTracker;
 use crate::basic_auth::Passwords;
 use crate::clients::ClientLimits;
 use crate::handler::Handler;
+use crate::pool::Pool;
 use crate::reply::Reply;
 use crate::routing::tests::{job, route};
 use crate::routing::{Match, best_matches};
 use crate::server::Server;
-use crate::site::{Destination, Site};
+use crate::site::{Connected, Destination, Site};
 
 /// Sends the requests of all routes to these addresses in turn.
 #[derive(Default)]
@@ -38,6 +41,7 @@ struct Tasks {
 
 impl Site for Tasks {
     type Stream = TcpStream;
+    type Named = TcpStream;
 
     async fn route(&self, host: &str, path: &str) -> Option<Match> {
         best_matches(&job(self.routes.clone()), host, path).pop()
@@ -47,7 +51,7 @@ impl Site for Tasks {
         &self,
         destination: Destination<'_>,
         _caller: Caller,
-    ) -> Result<(TcpStream, Option<PendingRequest>), Reply> {
+    ) -> Result<Connected<TcpStream>, Reply> {
         let address = {
             let mut addresses = self.addresses.lock().unwrap();
             addresses.rotate_left(1);
@@ -56,8 +60,24 @@ impl Site for Tasks {
         let remote = self
             .remote
             .filter(|_| destination.prefer == Prefer::OtherSites);
-        let stream = TcpStream::connect(remote.unwrap_or(address)).await;
-        Ok((stream.map_err(|_| StatusCode::BAD_GATEWAY)?, None))
+        let address = remote.unwrap_or(address);
+        let task = TaskId {
+            job: JobId(7),
+            index: 0,
+        };
+        let backend = (task, 1, address.port());
+        let channel = match destination.idle(backend) {
+            Some(link) => Reusable::Idle(link),
+            None => {
+                let stream = TcpStream::connect(address).await;
+                Reusable::New(stream.map_err(|_| StatusCode::BAD_GATEWAY)?, Some(backend))
+            }
+        };
+        Ok(Connected {
+            channel,
+            counted: None,
+            pending: None,
+        })
     }
 
     async fn connect_named(&self, _: &Match, _: (&str, u16)) -> Option<io::Result<TcpStream>> {
@@ -113,6 +133,7 @@ async fn start(site: Tasks) -> SocketAddr {
             trusted_proxies: Vec::new(),
             https_port: 8443,
             passwords: Passwords::default(),
+            pool: Pool::default(),
         },
         streams: ClientLimits::default(),
         clients: ClientLimits::default(),

@@ -174,6 +174,7 @@ mod tests {
                     .map(|(port, at)| (*port, at.parse().unwrap()))
                     .collect(),
                 metering: None,
+                is_shareable: true,
             };
             LocatedEndpoint {
                 node: node(n),

@@ -16,7 +16,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 /// Maximum time that a client may send nothing while its body is being read.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time in which a task neither reads from the request nor begins its response.
-const TASK_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const TASK_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time after which the body is sent to a task that ignores `Expect: 100-continue`.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -23,15 +23,18 @@ const MAX_HEADERS: usize = 500;
 /// Maximum number of bytes of an HTTP/2 response that are buffered for a slow client.
 const WINDOW: u32 = 512 * 1024;
 
+pub(crate) fn http1_builder() -> conn::http1::Builder {
+    let mut builder = conn::http1::Builder::new();
+    builder.max_headers(MAX_HEADERS);
+    builder
+}
+
 /// Sends a request with HTTP/1.1.
 pub(crate) async fn http1(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<Body>,
 ) -> io::Result<Response<Incoming>> {
-    let mut builder = conn::http1::Builder::new();
-    let handshake = builder
-        .max_headers(MAX_HEADERS)
-        .handshake(TokioIo::new(stream));
+    let handshake = http1_builder().handshake(TokioIo::new(stream));
     let (mut sender, link) = handshake.await.map_err(io::Error::other)?;
     // Ends with the response body, or when the body is dropped.
     tokio::spawn(link.with_upgrades());

@@ -38,7 +38,7 @@ pub(crate) trait Channel: Sized + Send {
 }
 
 /// A TCP connection to a local task, or a tunnel to a remote one.
-pub(crate) type Stream = Either<TcpStream, Compat<CallBytes>>;
+pub type Stream = Either<TcpStream, Compat<CallBytes>>;
 
 impl Channel for Stream {
     const TRANSPORT: Transport = Transport::Tcp;
@@ -61,6 +61,35 @@ impl Channel for Stream {
             caller,
         };
         call(directory, located, &request).await.map(Either::Right)
+    }
+}
+
+/// A TCP port of an allocation.
+pub type Backend = (TaskId, Epoch, u16);
+
+/// The channel for one request from outside the cluster.
+#[derive(Debug)]
+pub enum Reusable<T, S = Stream> {
+    /// The caller's own idle connection to the chosen task.
+    Idle(T),
+    /// A new connection. It may be kept for other clients if it has a [`Backend`].
+    New(S, Option<Backend>),
+}
+
+impl<T: Send> Channel for Reusable<T> {
+    const TRANSPORT: Transport = Transport::Tcp;
+
+    async fn open(
+        directory: &Directory,
+        located: &LocatedEndpoint,
+        port: u16,
+        caller: Option<Caller>,
+    ) -> Result<Self, String> {
+        // Boxed, so that a request on an idle connection does not allocate its state.
+        let stream = Box::pin(Stream::open(directory, located, port, caller)).await?;
+        let (task, epoch) = located.endpoint.key();
+        let backend = located.endpoint.is_shareable.then_some((task, epoch, port));
+        Ok(Self::New(stream, backend))
     }
 }
 
@@ -89,6 +118,13 @@ pub(crate) async fn call(
 pub struct Connection<W = Stream> {
     pub(crate) channel: W,
     pub(crate) counted: Counted,
+}
+
+impl<W> Connection<W> {
+    /// The channel, and the guard that counts it as open.
+    pub fn into_parts(self) -> (W, Counted) {
+        (self.channel, self.counted)
+    }
 }
 
 impl AsyncRead for Connection {

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::assignments::Ports;
 use crate::balance::{Attempts, Candidate, Location, Prefer, choose};
-use crate::connection::{Channel, Connection, Key};
+use crate::connection::{Backend, Channel, Connection, Key, Reusable};
 use crate::endpoint::{Endpoint, EndpointSet, ServiceQuery, Sleeper};
 use crate::limit::ConnectionLimit;
 use crate::local::{LocalEndpoints, Ready};
@@ -156,6 +156,9 @@ impl Directory {
 
     /// On the first call, waits until all live members have reported their endpoints, or until a timeout.
     pub async fn settle(&self) {
+        if self.shared.settled.initialized() {
+            return;
+        }
         self.follow();
         let all_reported = |members: &Option<usize>| {
             let reported = lock(&self.shared.remote_endpoints).len();
@@ -322,17 +325,18 @@ impl Directory {
             true => Prefer::Node,
             false => Prefer::Site,
         };
-        let connected = self.connect_to(ready, prefer, caller, Purpose::Proxy).await;
-        connected.map(|(connection, _)| connection)
+        let connected = self.connect_to(ready, prefer, caller, Purpose::Proxy, |_| None);
+        connected.await.map(|(connection, _)| connection)
     }
 
-    /// Connects to one of these tasks, each at its port.
+    /// Connects to one of these tasks, each at its port. `reuse` may supply an open channel to the chosen one.
     async fn connect_to<W: Channel>(
         &self,
         ready: Vec<(LocatedEndpoint, u16)>,
         prefer: Prefer,
         caller: Option<Caller>,
         purpose: Purpose,
+        reuse: impl Fn(Backend) -> Option<W>,
     ) -> io::Result<(Connection<W>, Option<PendingRequest>)> {
         let since = Instant::now();
         let mut problem = io::Error::from(io::ErrorKind::NotFound);
@@ -345,7 +349,10 @@ impl Directory {
             let endpoint = &located.endpoint;
             let host = endpoint.metering.as_ref().map(|_| located.node);
             let counted = self.meters().open(endpoint.key(), host, purpose);
-            let opened = timeout(within, W::open(self, &located, port, caller)).await;
+            let opened = match reuse((endpoint.task, endpoint.epoch, port)) {
+                Some(channel) => Ok(Ok(channel)),
+                None => timeout(within, W::open(self, &located, port, caller)).await,
+            };
             let late = || Err("the connection timed out".to_owned());
             match opened.unwrap_or_else(|_| late()) {
                 Ok(channel) => {
@@ -363,19 +370,22 @@ impl Directory {
     }
 
     /// Connects an external client to one of these tasks, each at its port, for one request. A health check is not
-    /// counted, and has no timer.
-    pub async fn connect_client(
+    /// counted, and has no timer. `idle` may supply an open connection to the chosen task.
+    pub async fn connect_client<T: Send>(
         &self,
         ready: Vec<(LocatedEndpoint, u16)>,
         prefer: Prefer,
         caller: Caller,
         is_health_check: bool,
-    ) -> io::Result<(Connection, Option<PendingRequest>)> {
+        idle: impl Fn(Backend) -> Option<T>,
+    ) -> io::Result<(Connection<Reusable<T>>, Option<PendingRequest>)> {
         let purpose = match is_health_check {
             true => Purpose::HealthCheck,
             false => Purpose::Request,
         };
-        self.connect_to(ready, prefer, Some(caller), purpose).await
+        let reuse = move |backend| idle(backend).map(Reusable::Idle);
+        self.connect_to(ready, prefer, Some(caller), purpose, reuse)
+            .await
     }
 
     fn location(&self, node: NodeId) -> Location {

@@ -43,6 +43,9 @@ pub struct Endpoint {
     /// Set if its job has a target or `sleep_after`, whose traffic is reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metering: Option<Metering>,
+    /// Whether one connection may carry the requests of several clients. The PROXY protocol names a single one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shareable: bool,
 }
 
 /// How the traffic to a task is measured and balanced.
@@ -351,6 +354,7 @@ pub(crate) mod tests {
             publish: Vec::new(),
             led: Vec::new(),
             metering: None,
+            is_shareable: true,
         }
     }
 

@@ -54,12 +54,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use balance::Prefer;
-pub use connection::Connection;
+pub use connection::{Backend, Connection, Reusable, Stream};
 pub use directory::{Directory, LocatedEndpoint};
 pub use endpoint::{Endpoint, Metering, Sleeper};
 use futures::future::OptionFuture;
 pub(crate) use handover::Handover;
-pub use meters::{PendingRequest, RecentRequests};
+pub use meters::{Counted, PendingRequest, RecentRequests};
 use networks::Networks;
 pub use processes::{ForProcesses, variables};
 use proxies::Proxies;

@@ -430,6 +430,7 @@ pub(crate) fn endpoint_of(spec: &JobSpec, (task, epoch): Key, cpu: u32) -> Endpo
         publish: routes::endpoint_names(spec),
         led: external_addresses(spec),
         metering: Metering::of(spec, cpu),
+        is_shareable: spec.proxy_protocol.is_empty(),
     }
 }
 

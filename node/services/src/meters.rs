@@ -184,7 +184,7 @@ impl Meters {
 
 /// An open connection.
 #[derive(Debug)]
-pub(crate) struct Counted {
+pub struct Counted {
     meters: Meters,
     key: Key,
     purpose: Purpose,
