@@ -62,7 +62,6 @@ struct Burst {
 
 fn burst(work: [u64; PIECES]) -> Burst {
     let (wall, cpu) = (clock::now(), clock::cpu_of_thread());
-    // glibc keeps this memory between bursts. Returning it to the kernel makes a burst cost nearly half as much again.
     let mut arena = Arena::new(ARENA);
     let mut seconds = [0.0; PIECES];
     let mut last = clock::cpu_of_thread();

@@ -6,6 +6,9 @@ use std::hint::black_box;
 const LINE: usize = 64;
 /// Words of a line.
 const WORD_COUNT: usize = LINE / 8;
+/// glibc maps an allocation of this size separately, and returns it to the kernel when it is freed. It would keep a
+/// smaller one resident between probes. Pages that are not touched cost nothing.
+const MAPPED_BYTES: usize = 33 << 20;
 
 /// A zeroed buffer whose number of cache lines is a power of two.
 #[derive(Debug)]
@@ -26,7 +29,8 @@ impl Arena {
         } else {
             lines.next_power_of_two() / 2
         };
-        let mut words = vec![0_u64; lines * WORD_COUNT];
+        let mut words = vec![0_u64; (lines * WORD_COUNT).max(MAPPED_BYTES / 8)];
+        words.truncate(lines * WORD_COUNT);
         // Pages that are only read may all map to the shared zero page.
         for word in words.iter_mut().step_by(WORD_COUNT) {
             *word = black_box(0);

@@ -1,7 +1,8 @@
 //! The few lines of `/proc` that the runner and the sensors need, parsed without a library.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
+use std::io::{Read as _, Seek as _};
 use std::path::Path;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -163,6 +164,25 @@ fn all_by_parent() -> BTreeMap<u32, Vec<u32>> {
         }
     }
     found
+}
+
+/// A kernel file that is read repeatedly. It stays open, which saves a path lookup for each reading.
+#[derive(Debug)]
+pub(crate) struct Counters(Option<File>);
+
+impl Counters {
+    pub(crate) fn open(path: impl AsRef<Path>) -> Self {
+        Self(File::open(path).ok())
+    }
+
+    /// The current contents. `None` if the kernel has no such file.
+    pub(crate) fn read(&self) -> Option<String> {
+        let (mut file, mut text) = (self.0.as_ref()?, String::with_capacity(4096));
+        file.rewind().ok()?;
+        // Unlike `File`, `Take` does not query the size first.
+        file.take(u64::MAX).read_to_string(&mut text).ok()?;
+        Some(text)
+    }
 }
 
 /// The value of `key` in the lines `key value` of a file.

@@ -10,7 +10,7 @@ use starling_probe::{Calibration, Hardware, on_battery};
 use starling_server::node::pressure::SharedPressure;
 
 /// The interval between probes on a busy machine, and on an idle one.
-const PROBE_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
+const PROBE_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 /// Delay before the first calibration.
 const START_DELAY: Duration = Duration::from_secs(2);
 

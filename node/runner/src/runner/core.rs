@@ -143,7 +143,7 @@ impl Runner {
             rewrite_after: None,
             janitor: Janitor::start()?,
             spawner: Spawner::new()?,
-            work: Workspace::new(rustix::process::geteuid().as_raw()),
+            work: Workspace::new(),
             tidying: false,
             limiters: BTreeMap::new(),
             is_weighing: false,

@@ -1,11 +1,13 @@
 //! Working directories for tasks that did not specify one. Creating and removing a directory is a seventh of a short
 //! task's total cost (140 us on ext4), and renaming one is eight times cheaper. A directory left empty and unchanged is
-//! therefore renamed and reused.
+//! therefore renamed and reused by a task of the same user.
 
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+
+use rustix::process::{getegid, geteuid};
 
 use super::Key;
 use super::users::User;
@@ -20,17 +22,18 @@ const MODE: u32 = 0o700;
 /// A pool of working directories.
 #[derive(Debug)]
 pub(super) struct Workspace {
-    uid: u32,
-    spare: Vec<PathBuf>,
+    /// The runner's user and group.
+    own: (u32, u32),
+    /// Each spare directory, with its user and group.
+    spare: Vec<((u32, u32), PathBuf)>,
     /// Whether a directory was handed out since the last cleanup.
     busy: bool,
 }
 
 impl Workspace {
-    /// The workspace of a runner with this user ID.
-    pub(super) const fn new(uid: u32) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            uid,
+            own: (geteuid().as_raw(), getegid().as_raw()),
             spare: Vec::new(),
             busy: false,
         }
@@ -62,17 +65,18 @@ impl Workspace {
 
     fn make(&mut self, dir: &Path, user: Option<&User>) -> io::Result<()> {
         self.busy = true;
-        if let Some(spare) = self.spare.pop()
-            && fs::rename(spare, dir).is_ok()
+        let owner = user.map_or(self.own, |user| (user.uid, user.gid));
+        if let Some(at) = self.spare.iter().rposition(|(of, _)| *of == owner)
+            && fs::rename(self.spare.swap_remove(at).1, dir).is_ok()
         {
-            return chown_to(dir, user);
+            return Ok(());
         }
         match DirBuilder::new().mode(MODE).create(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => fs::create_dir_all(dir)?,
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
-        chown_to(dir, user)
+        user.map_or(Ok(()), |user| user.own(dir))
     }
 
     /// Releases the directory of a finished task. If it cannot be reused, it is returned for recursive removal.
@@ -81,10 +85,10 @@ impl Workspace {
         let Ok(meta) = fs::symlink_metadata(&dir) else {
             return None;
         };
-        let is_as_made = meta.is_dir() && meta.uid() == self.uid && meta.mode() & 0o7777 == MODE;
+        let is_as_made = meta.is_dir() && meta.mode() & 0o7777 == MODE;
         let is_empty = || fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_none());
         if is_as_made && self.spare.len() < MAX_SPARE && is_empty() {
-            self.spare.push(dir);
+            self.spare.push(((meta.uid(), meta.gid()), dir));
             return None;
         }
         Some(dir)
@@ -100,10 +104,6 @@ impl Workspace {
         if std::mem::take(&mut self.busy) {
             return Vec::new();
         }
-        std::mem::take(&mut self.spare)
+        self.spare.drain(..).map(|(_, dir)| dir).collect()
     }
-}
-
-fn chown_to(dir: &Path, user: Option<&User>) -> io::Result<()> {
-    user.map_or(Ok(()), |user| user.own(dir))
 }

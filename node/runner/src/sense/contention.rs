@@ -1,20 +1,26 @@
 //! Estimates the CPU contention that a new task would meet while no Starling task runs. The kernel's stall times cannot
 //! show this: "some task waits" is always true with two programs on one core, and also with nine on eight.
 
-use std::fs;
+use crate::procfs::Counters;
 
 /// Tracks the number of runnable threads.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Contention {
+    stat: Counters,
     /// Smoothed, in thousandths.
     ready: u32,
 }
 
 impl Contention {
+    pub(super) fn new() -> Self {
+        let stat = Counters::open("/proc/stat");
+        Self { stat, ready: 0 }
+    }
+
     /// The share of time that a thread waits for one of `cpus` CPUs, estimated from the current number of runnable
     /// threads.
     pub(super) fn of_machine(&mut self, cpus: usize) -> Option<u8> {
-        let text = fs::read_to_string("/proc/stat").ok()?;
+        let text = self.stat.read()?;
         let ready = parse_ready(&text)?.min(1 << 20);
         // Exclude the thread that is reading the file.
         self.ready = self.ready / 2 + ready.saturating_sub(1) * 500;

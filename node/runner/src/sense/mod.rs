@@ -117,7 +117,7 @@ impl Sensor {
             system,
             own: OwnCpu::default(),
             stalls: Stalls::new(limits.stalls()),
-            contention: Contention::default(),
+            contention: Contention::new(),
             tasks: Tasks::default(),
             limits,
             speeds: BTreeMap::new(),
@@ -136,6 +136,11 @@ impl Sensor {
     /// CPU number.
     pub fn weigh_cpus(&mut self, speeds: BTreeMap<usize, u32>) {
         self.speeds = speeds;
+    }
+
+    /// Whether any task is running now.
+    pub fn has_tasks(&self) -> bool {
+        self.pids.iter().any(|pids| !pids.all().is_empty())
     }
 
     /// The CPU time of the tasks that ran at the last measurement.

@@ -5,12 +5,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
+use crate::procfs::Counters;
+
 /// Number of samples between refreshes of the link speeds.
 const LOOKUP_EVERY: u32 = 60;
 
 /// Tracks the byte counters of the machine's links.
 #[derive(Debug)]
 pub(super) struct Network {
+    counters: Counters,
     /// Bytes per second of each physical interface whose speed is known.
     speeds: BTreeMap<String, u64>,
     before: BTreeMap<String, (u64, u64)>,
@@ -19,9 +22,10 @@ pub(super) struct Network {
 
 impl Network {
     pub(super) fn new() -> Self {
-        let speeds = speeds();
+        let (counters, speeds) = (Counters::open("/proc/net/dev"), speeds());
         Self {
-            before: read(&speeds),
+            before: read(&counters, &speeds),
+            counters,
             speeds,
             samples: 0,
         }
@@ -36,7 +40,7 @@ impl Network {
         if self.speeds.is_empty() {
             return 0;
         }
-        let now = read(&self.speeds);
+        let now = read(&self.counters, &self.speeds);
         let used = |(name, (received, sent)): (&String, &(u64, u64))| {
             let (received_before, sent_before) = self.before.get(name)?;
             let more = received
@@ -72,11 +76,11 @@ fn speeds() -> BTreeMap<String, u64> {
     found
 }
 
-fn read(wanted: &BTreeMap<String, u64>) -> BTreeMap<String, (u64, u64)> {
+fn read(counters: &Counters, wanted: &BTreeMap<String, u64>) -> BTreeMap<String, (u64, u64)> {
     if wanted.is_empty() {
         return BTreeMap::new();
     }
-    let mut counted = parse(&fs::read_to_string("/proc/net/dev").unwrap_or_default());
+    let mut counted = parse(&counters.read().unwrap_or_default());
     counted.retain(|name, _| wanted.contains_key(name));
     counted
 }

@@ -3,19 +3,19 @@
 //! as zero, because high usage does not imply contention. The canary of `starling-probe` then measures CPU and memory
 //! pressure.
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use starling_placement::resources::Pressure;
 
 use super::limits::StallSource;
+use crate::procfs::Counters;
 
 /// Tracks the kernel's stall times.
 #[derive(Debug)]
 pub(super) struct Stalls {
     /// Where they are counted: CPU, memory, I/O.
-    sources: [StallSource; 3],
+    sources: [Option<Counters>; 3],
     /// Microseconds stalled so far: CPU, memory, I/O.
     before: [Option<u64>; 3],
 }
@@ -23,7 +23,18 @@ pub(super) struct Stalls {
 impl Stalls {
     /// Takes the sources for CPU and memory. I/O always uses the machine-wide counter, because disks are shared.
     pub(super) fn new([cpu, memory]: [StallSource; 2]) -> Self {
-        let sources = [cpu, memory, StallSource::Machine];
+        let sources = [
+            ("cpu", cpu),
+            ("memory", memory),
+            ("io", StallSource::Machine),
+        ];
+        let sources = sources.map(|(resource, source)| {
+            Some(Counters::open(match source {
+                StallSource::Machine => PathBuf::from("/proc/pressure").join(resource),
+                StallSource::Group(dir) => dir.join(format!("{resource}.pressure")),
+                StallSource::Unknown => return None,
+            }))
+        });
         Self {
             before: read(&sources),
             sources,
@@ -51,15 +62,10 @@ impl Stalls {
     }
 }
 
-fn read([cpu, memory, io]: &[StallSource; 3]) -> [Option<u64>; 3] {
-    [("cpu", cpu), ("memory", memory), ("io", io)].map(|(resource, source)| {
-        let path = match source {
-            StallSource::Machine => PathBuf::from("/proc/pressure").join(resource),
-            StallSource::Group(dir) => dir.join(format!("{resource}.pressure")),
-            StallSource::Unknown => return None,
-        };
-        parse(&fs::read_to_string(path).ok()?)
-    })
+fn read(sources: &[Option<Counters>; 3]) -> [Option<u64>; 3] {
+    sources
+        .each_ref()
+        .map(|file| parse(&file.as_ref()?.read()?))
 }
 
 /// The total of the line `some avg10=0.00 avg60=0.00 avg300=0.00 total=123`.

@@ -14,6 +14,8 @@ use super::pressure::SharedPressure;
 
 /// CPU use, in millicores, above which the machine counts as busy.
 const BUSY_MILLICORES: u32 = 200;
+/// Number of measurement intervals between readings while the machine is not busy and runs no task.
+const IDLE_INTERVALS: u32 = 5;
 
 /// The driver's side of the sensors. The thread exits at its next reading after this is dropped.
 pub struct Sensors {
@@ -41,7 +43,13 @@ impl Sensors {
                 if sender.blocking_send(sample).is_err() {
                     return;
                 }
-                std::thread::sleep(MEASUREMENT_INTERVAL);
+                let is_idle = !pressure.is_busy() && !sensor.has_tasks();
+                for _ in 0..IDLE_INTERVALS {
+                    std::thread::sleep(MEASUREMENT_INTERVAL);
+                    if !is_idle || sensor.has_tasks() {
+                        break;
+                    }
+                }
             }
         });
         Self {
