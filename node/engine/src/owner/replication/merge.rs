@@ -209,7 +209,9 @@ impl Owner {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
-        if job.actor == ctx.me && (is_stale || !job.owners.contains(&from)) {
+        // A former owner that announced the job's end confirms that in reply to every head, so it gets no further one.
+        let is_unaware = !job.owners.contains(&from) && copy.teller != Some(from);
+        if job.actor == ctx.me && (is_stale || is_unaware) {
             self.replication.send_head(from, id);
         }
         if job.state.is_over() && copy.finished.is_none() {
