@@ -528,6 +528,12 @@ pub enum JobMessage {
     /// The membership log. Since protocol 10.
     #[serde(rename = "ml")]
     Trust(Box<crate::trust::TrustMessage>),
+    /// A checksum of the running placements that the sender expects the receiver to hold. Since protocol 10.
+    #[serde(rename = "ad")]
+    AuditDigest(u64),
+    /// The sender's placements differ from an [`JobMessage::AuditDigest`], so it requests a [`JobMessage::Audit`].
+    #[serde(rename = "am")]
+    AuditMismatch,
 }
 
 /// A node where tasks could run.

@@ -48,7 +48,7 @@ pub use starling_types::record::ContainerEngine;
 /// | 7 | volume groups, services that move off a draining node before they stop |
 /// | 8 | priorities, holds, fair shares, quotas and gangs ([`Sharing`]) |
 /// | 9 | performance targets, resizing and sleep ([`Sizing`]), removed nodes, offers and keep-alive ([`Batch`]) |
-/// | 10 | the membership log ([`trust`]), workers and signed jobs |
+/// | 10 | the membership log ([`trust`]), workers, signed jobs, audit digests |
 pub const PROTOCOL: u32 = 10;
 
 /// The former name of [`replicas`].

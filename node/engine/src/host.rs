@@ -210,6 +210,7 @@ impl Host {
             JobMessage::Halt(tasks) => self.on_halt(from, tasks, ctx),
             JobMessage::Noted(items) => self.on_noted(from, items, ctx),
             JobMessage::Audit(tasks) => self.on_audit(from, tasks, ctx),
+            JobMessage::AuditDigest(digest) => self.on_digest(from, digest, ctx),
             _ => {}
         }
     }
@@ -253,6 +254,7 @@ impl Host {
         if self.workloads.take_cold_start(ctx.now) {
             self.start_cold(ctx);
         }
+        self.measure_running(ctx.now);
         let promises = self.monitor.next_deadline();
         if promises.is_some_and(|at| at <= ctx.now) {
             self.check_slowdowns(ctx);

@@ -8,6 +8,7 @@
 //! `owner::workloads`; `owner::scheduler` places its tasks; `host` runs them and reports to the owner
 //! until every task has ended.
 
+mod audit;
 mod batch;
 pub mod commit;
 pub mod config;

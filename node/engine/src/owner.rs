@@ -144,6 +144,7 @@ impl Owner {
             JobMessage::Released(tasks) => self.leases.release(from, &tasks, ctx.now),
             JobMessage::Disown(jobs) => self.on_disown(from, &jobs, ctx),
             JobMessage::Evacuate { tasks, urgent } => self.on_evacuate(from, tasks, urgent, ctx),
+            JobMessage::AuditMismatch => self.audit(from, ctx),
             JobMessage::Found(tasks) => self.on_found(from, &tasks),
             JobMessage::Places { request, items, .. } => {
                 self.placer().on_places(from, request, &items, ctx)

@@ -42,7 +42,7 @@ pub(crate) const fn knows_v9(fixed: &NodeStatic) -> bool {
     fixed.protocol >= 9
 }
 
-/// Whether a node supports version 10: the membership log, workers and signed jobs.
+/// Whether a node supports version 10: the membership log, workers, signed jobs and audit digests.
 pub(crate) const fn knows_v10(fixed: &NodeStatic) -> bool {
     fixed.protocol >= 10
 }

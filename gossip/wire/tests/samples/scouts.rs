@@ -82,6 +82,8 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         ("places-parts", places(vec![vec![1, 2, 3].into()])),
         ("leave-group", JobMessage::LeaveGroup),
         ("group-full", JobMessage::GroupFull),
+        ("audit-digest", JobMessage::AuditDigest(7)),
+        ("audit-mismatch", JobMessage::AuditMismatch),
         (
             "evacuate",
             JobMessage::Evacuate {

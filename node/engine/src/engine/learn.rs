@@ -1,8 +1,8 @@
 //! Learning class profiles. Local measurements go into the table of observations, and changed cells from any node
 //! update the estimates that placement uses.
 
-use starling_placement::learn::{Pair, PlatformId};
-use starling_placement::{CellEstimate, ClassId, Column, Excess, Learned, RESOURCES};
+use starling_placement::learn::{Colocation, Pair, PlatformId};
+use starling_placement::{CellEstimate, ClassId, Classes as _, Column, Excess, Learned, RESOURCES};
 use starling_wire::observation::{column_name, column_of};
 use starling_wire::pairs::{PAIRS, PairColumn};
 use starling_wire::{Time, labels};
@@ -27,6 +27,9 @@ const MEASURED_SHARE: f64 = 0.25;
 const DISKS_SHARED: f64 = 0.1;
 /// Maximum excess that the sensors can measure. A larger change means that several tasks started or exited together.
 const MAX_EXCESS: f64 = 16.0;
+/// Minimum estimate for which run times are imputed. A shorter one may be the time per unit of a class that reports
+/// progress, whose task is still starting.
+const MIN_IMPUTED_SECONDS: f64 = 10.0;
 
 /// Microseconds per hour.
 const HOUR: u64 = 3_600_000_000;
@@ -37,17 +40,25 @@ impl Engine {
     /// no observation arrives.
     pub(super) fn learn(&mut self, now: Time, fx: &mut Effects) {
         for measured in self.host.take_measurements() {
-            let class = &*measured.class;
+            let (class, neighbours) = (&*measured.class, measured.neighbours.as_deref());
             if class.is_empty() || self.is_throttled() {
                 continue;
             }
             match measured.what {
-                Measured::Ran(_, met) if met.was_throttled => {}
+                Measured::Ran(_, met) | Measured::Running(_, met) if met.was_throttled => {}
                 Measured::Ran(seconds, met) if seconds > 0.0 && seconds.is_finite() => {
-                    let by_pairs = measured.neighbours.and_then(|neighbours| {
-                        self.learn_pairs(class, seconds, &met, &neighbours, now)
-                    });
-                    self.learn_run(class, seconds, &met, by_pairs, now);
+                    self.learn_time(class, seconds, &met, neighbours, now);
+                }
+                Measured::Running(seconds, met) => {
+                    if self.is_overdue(class, seconds, &met, neighbours) {
+                        self.learn_time(
+                            class,
+                            2.0 * seconds,
+                            &met,
+                            neighbours,
+                            now,
+                        );
+                    }
                 }
                 Measured::Failed(suspects) => self.learn_failure(class, &suspects, now),
                 Measured::Ran(..) => {}
@@ -147,6 +158,43 @@ impl Engine {
         if !settled {
             self.gossip.measured(now, class, &column, threads);
         }
+    }
+
+    /// Whether a task has clearly run for longer than its class should under these conditions.
+    fn is_overdue(
+        &self,
+        class: &str,
+        seconds: f64,
+        met: &Conditions,
+        neighbours: Option<&[(ClassId, f64)]>,
+    ) -> bool {
+        let (learned, id) = (&self.knowledge.learned, ClassId::of(class));
+        let platform = &self.gossip.my_fixed().platform;
+        let Some(neighbours) = neighbours else {
+            return false;
+        };
+        let Some(speed) = learned.speed(id, platform) else {
+            return seconds > 1e9;
+        };
+        let alone = speed.seconds.unwrap_or(0.0);
+        let tasks = Colocation::new(learned, 0.0, neighbours.iter().copied());
+        let slowdown = libm::exp(1.0 * tasks.on(platform).newcomer(id).mean);
+        let waited = met.cpu.map_or(1.0, |cpu| cpu.slowdown);
+        alone >= MIN_IMPUTED_SECONDS
+            && seconds > 1.2 * alone * slowdown * waited
+    }
+
+    /// Records the duration of a task, or of one unit of its work.
+    fn learn_time(
+        &mut self,
+        class: &str,
+        seconds: f64,
+        met: &Conditions,
+        neighbours: Option<&[(ClassId, f64)]>,
+        now: Time,
+    ) {
+        let by_pairs = neighbours.and_then(|it| self.learn_pairs(class, seconds, met, it, now));
+        self.learn_run(class, seconds, met, by_pairs, now);
     }
 
     /// Records a run next to known neighbours. Returns the logarithm of the slowdown that they are estimated to have

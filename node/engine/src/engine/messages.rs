@@ -88,6 +88,7 @@ impl Engine {
             | JobMessage::Acting(_)
             | JobMessage::Token(_)
             | JobMessage::Leased { .. }
+            | JobMessage::AuditDigest(_)
             | JobMessage::Audit(_) => host.message(from, message, &mut ctx),
             JobMessage::Room { .. }
             | JobMessage::Claimed { .. }
@@ -98,6 +99,7 @@ impl Engine {
             | JobMessage::Released(_)
             | JobMessage::Disown(_)
             | JobMessage::Found(_)
+            | JobMessage::AuditMismatch
             | JobMessage::Evacuate { .. }
             | JobMessage::Await { .. }
             | JobMessage::Awaited { .. }

@@ -73,6 +73,7 @@ impl<'a> Screen<'a> {
             | JobMessage::Places { .. }
             | JobMessage::LeaveGroup
             | JobMessage::GroupFull
+            | JobMessage::AuditMismatch
             | JobMessage::Await { .. }
             | JobMessage::FindRuns { .. }
             | JobMessage::VolumesSum(_)
@@ -83,6 +84,7 @@ impl<'a> Screen<'a> {
             JobMessage::Halt(_)
             | JobMessage::Noted(_)
             | JobMessage::Audit(_)
+            | JobMessage::AuditDigest(_)
             | JobMessage::Token(_)
             | JobMessage::Leased { .. } => {}
             // The handler compares the sender with the peer, the acting owner, the task's host or the volume's home.

@@ -2,6 +2,7 @@
 
 mod company;
 pub(super) mod cpu;
+mod overdue;
 pub(super) mod pressure;
 pub(super) mod progress;
 pub(super) mod sensors;
@@ -15,6 +16,7 @@ use starling_wire::{Outcome, TaskId, Time};
 use super::placements::{Allocation, Stage};
 use crate::input::{CpuTime, HostSample};
 use company::Company;
+use overdue::Checks;
 use pressure::{Measured, Measurement, PressureHistory};
 use progress::Work;
 use slowdown::SlowdownLimits;
@@ -33,6 +35,7 @@ pub(super) struct Monitor {
     /// CPU use of the running tasks in millicores, if each of them is measured.
     used_by_tasks: Option<u32>,
     slowdown: SlowdownLimits,
+    checks: Checks,
     /// Measurements that the engine has not collected yet.
     measured: Vec<Measurement>,
 }
@@ -75,6 +78,7 @@ impl Monitor {
         let start = self.pressure.mark(CpuTime::default(), now);
         held.start = Some(start);
         held.work = Some(Work::begin(start));
+        self.checks.begin(task, held.epoch, now);
         self.pressure.moved(held.class_name().to_owned(), true, now);
         self.add_neighbour(task, held, now);
     }
@@ -132,9 +136,13 @@ impl Monitor {
         std::mem::take(&mut self.measured)
     }
 
-    /// When an exceeded slowdown limit may require a move.
+    /// When an exceeded slowdown limit may require a move, or a running task is to be measured.
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.slowdown.next_deadline()
+        let slowdown = self.slowdown.next_deadline();
+        slowdown
+            .into_iter()
+            .chain(self.checks.next_deadline())
+            .min()
     }
 }
 

@@ -19,9 +19,6 @@ use duplicates::Duplicates;
 use reopen::Returned;
 use unreachable::Losses;
 
-/// Every `FULL_AUDIT`th audit also asks the acting owners of other jobs whether they still act.
-const FULL_AUDIT: u32 = 6;
-
 /// The owner's knowledge of which peers are reachable, and of the effects of their absence.
 #[derive(Default)]
 pub(super) struct Liveness {
@@ -121,10 +118,10 @@ impl Liveness {
         }
     }
 
-    /// Counts an audit. Returns whether it is a full one.
-    const fn count_audit(&mut self) -> bool {
+    /// Counts an audit interval, and returns its number.
+    const fn count_audit(&mut self) -> u32 {
         self.audits = self.audits.wrapping_add(1);
-        self.audits.is_multiple_of(FULL_AUDIT)
+        self.audits
     }
 
     /// Ends an audit. Returns the partition records if they need saving.

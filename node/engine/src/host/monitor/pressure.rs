@@ -41,6 +41,8 @@ impl Measurement {
 pub(crate) enum Measured {
     /// The duration in seconds of a task or of one unit of its work, and the conditions during that time.
     Ran(f64, Conditions),
+    /// The seconds for which an unfinished task has run without reporting progress, and the conditions during that time.
+    Running(f64, Conditions),
     /// The rise in the host's excess when a task started, or its fall when the task exited.
     Exerted(Excess),
     /// A task ran out of memory just after it met tasks of these classes, or just after it started alone.

@@ -11,7 +11,7 @@ use starling_wire::{Epoch, JobSpec, Restart, TaskId, Time};
 
 use super::company::Company;
 use super::cpu::{CpuMeter, Throttling};
-use super::pressure::{Mark, Measured, Measurement, PressureHistory};
+use super::pressure::{Conditions, Mark, Measured, Measurement, PressureHistory};
 use crate::host::Host;
 use crate::host::placements::{Allocation, Stage};
 
@@ -138,7 +138,7 @@ impl Work {
 }
 
 /// Whether a job's tasks wait for requests.
-fn is_service(spec: &JobSpec) -> bool {
+pub(super) fn is_service(spec: &JobSpec) -> bool {
     spec.restart == Restart::Always || spec.is_published() || !spec.expose.is_empty()
 }
 
@@ -160,17 +160,26 @@ impl Allocation {
         let reported = self.work.as_mut().and_then(|work| work.end(&host, now));
         // Total run times must not be mixed with the per-unit times of a class that reports progress.
         let what = reported.unwrap_or_else(|| {
-            // The conditions before a restart of the daemon are unknown.
-            let start = self.start?;
-            let met = pressure.since(&start, cpu.total, now);
-            let needed = cpu.throttling.needed_since(Throttling::default())?;
-            let seconds = needed * now.since(start.at).as_secs_f64();
+            let (seconds, met) = self.elapsed(pressure, now)?;
             Some(Measured::Ran(seconds, met))
         })?;
         Some(self.span_measurement(what, company, from, now))
     }
 
-    fn span_measurement(
+    /// The seconds since the task's start, without those lost to its CPU limit, and the conditions during that time.
+    pub(super) fn elapsed(
+        &self,
+        pressure: &PressureHistory,
+        now: Time,
+    ) -> Option<(f64, Conditions)> {
+        // The conditions before a restart of the daemon are unknown.
+        let start = self.start?;
+        let met = pressure.since(&start, self.cpu.total, now);
+        let needed = self.cpu.throttling.needed_since(Throttling::default())?;
+        Some((needed * now.since(start.at).as_secs_f64(), met))
+    }
+
+    pub(super) fn span_measurement(
         &self,
         what: Measured,
         company: &Company,

@@ -7,15 +7,21 @@ use starling_wire::jobs::{JobMessage, MAX_TASKS, Phase, Report};
 use starling_wire::{Epoch, Load, NodeId, Outcome, TaskId, Time};
 
 use super::routing::is_reachable;
+use crate::audit::{checksum, stride};
 use crate::context::Ctx;
 use crate::effect::Effect;
 use crate::host::Host;
 use crate::host::monitor::progress::Work;
 use crate::host::placements::{Allocation, Stage};
+use crate::job::is_task_ready;
 
-/// Number of audit intervals after which an unaudited allocation is reported again. It may be a duplicate whose acting
-/// owner changed while messages were lost.
+/// Number of missed audits after which an allocation is reported again. It may be a duplicate whose acting owner changed
+/// while messages were lost.
 const MISSED_AUDITS: u32 = 3;
+
+fn audit_timeout(ctx: &Ctx<'_>) -> Duration {
+    ctx.config.audit * MISSED_AUDITS * stride(ctx.gossip)
+}
 
 impl Host {
     /// Offers freed capacity to waiting owners, and sends the queued reports in as few messages per owner as possible.
@@ -79,8 +85,7 @@ impl Host {
             let again = ctx.now + ctx.config.resend;
             self.reporting
                 .schedule_resend(task, &mut held.delivery, again);
-            self.reporting
-                .ensure_sweep(ctx.now + ctx.config.audit * MISSED_AUDITS);
+            self.reporting.ensure_sweep(ctx.now + audit_timeout(ctx));
         }
         send(batch_owner, batch_orphaned, &mut batch, ctx);
     }
@@ -137,7 +142,7 @@ impl Host {
 
     /// Reports the allocations that no owner has audited recently.
     pub(in crate::host) fn report_forgotten(&mut self, ctx: &Ctx<'_>) {
-        let unasked = ctx.config.audit * MISSED_AUDITS;
+        let unasked = audit_timeout(ctx);
         for (task, held) in &mut self.held {
             let is_running = *held.stage() == Stage::Running;
             if is_running
@@ -214,6 +219,32 @@ impl Host {
             }
             let owner = held.owner();
             self.reporting.queue(owner, task);
+        }
+    }
+
+    /// Compares an owner's digest with its allocations. If they agree, only those with measurements are reported.
+    pub(in crate::host) fn on_digest(&mut self, from: NodeId, digest: u64, ctx: &mut Ctx<'_>) {
+        let is_audited =
+            |held: &Allocation| held.owner() == from && *held.stage() == Stage::Running;
+        let audited = (&self.held)
+            .into_iter()
+            .filter(|(_, held)| is_audited(held));
+        let sum = audited.fold(0, |sum, (task, held)| {
+            let spec = self.jobs.spec(&task.job);
+            let is_checked = spec.is_some_and(|spec| spec.has_ready_check());
+            let is_ready = is_task_ready(is_checked, held.ready, held.health);
+            sum ^ checksum(*task, (held.epoch, held.token), is_ready, held.health)
+        });
+        if sum != digest {
+            return ctx.send(from, JobMessage::AuditMismatch);
+        }
+        for (task, held) in &mut self.held {
+            if is_audited(held) {
+                held.delivery.note_audit(ctx.now);
+                if held.watched.is_some() || held.work.is_some_and(|it| it.reported().is_some()) {
+                    self.reporting.queue(from, *task);
+                }
+            }
         }
     }
 

@@ -8,10 +8,9 @@ use starling_wire::sharing::SharingMessage;
 use starling_wire::{NodeId, Time};
 
 use crate::context::Ctx;
-use crate::groups::REPEAT_INTERVAL;
-use crate::groups::{Scouts, is_one_group};
+use crate::groups::{OLD_REPEAT_INTERVAL, REPEAT_INTERVAL, Scouts, is_one_group};
 use crate::host::Host;
-use crate::versions::knows_v5;
+use crate::versions::{knows_v5, knows_v10};
 
 /// Changes within this interval are sent in one message.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
@@ -94,12 +93,16 @@ impl ScoutSet {
             .into_iter()
             .zip(<[u8; 4]>::from(pressure));
         let has_fallen = both.any(|(sent, now)| sent.saturating_sub(now) > PRESSURE_DROP);
-        let at = if has_fallen {
-            ctx.now
-        } else {
-            self.last_broadcast + REPEAT_INTERVAL
-        };
-        (!is_one_group(ctx.gossip) && !self.scouts.is_empty()).then_some(at)
+        let is_current = |node| ctx.gossip.member(&node)?.fixed.map(knows_v10);
+        (!is_one_group(ctx.gossip) && !self.scouts.is_empty()).then(|| {
+            if has_fallen {
+                ctx.now
+            } else if self.scouts().all(|node| is_current(node) == Some(true)) {
+                self.last_broadcast + REPEAT_INTERVAL
+            } else {
+                self.last_broadcast + OLD_REPEAT_INTERVAL
+            }
+        })
     }
 
     /// Chooses scouts by the present view, and leaves the groups of the others.

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
 use starling_wire::{Epoch, JobId, NodeId, TaskId};
 
+use crate::audit::{Audit, checksum};
 use crate::context::Ctx;
 use crate::effect::Save;
 use crate::job::{Job, Role, TaskState};
 use crate::owner::Owner;
 use crate::owner::replication::leadership::retained_until;
 use crate::owner::timers::Timer;
+use crate::versions::knows_v10;
 
 impl Owner {
     /// Restores the jobs that this node owned before a restart. Tasks stay placed until their host denies them or is
@@ -108,10 +110,15 @@ impl Owner {
     }
 
     pub(in crate::owner) fn on_audit_due(&mut self, ctx: &mut Ctx<'_>) {
+        let due = Audit::due(self.liveness.count_audit(), ctx.gossip);
         let nodes: Vec<NodeId> = self.scheduler.placements().nodes().collect();
         for node in nodes {
             if ctx.is_alive(&node) {
-                self.audit(node, ctx);
+                match (due, self.digest(node, ctx)) {
+                    (Audit::None, Some(_)) => {}
+                    (Audit::Digest, Some(sum)) => ctx.send(node, JobMessage::AuditDigest(sum)),
+                    _ => self.audit(node, ctx),
+                }
             } else if self.is_gone(node, ctx) {
                 // A task was found on a node that was marked dead and has not returned.
                 self.node_gone(node, ctx);
@@ -123,7 +130,7 @@ impl Owner {
         let (placements, co_owners) = (self.scheduler.placements(), self.replication.co_owners());
         self.liveness
             .retain_searches(|node| placements.has_node(node) || co_owners.contains(node));
-        let ask = self.liveness.count_audit();
+        let ask = due == Audit::Full;
         self.check_leaders(ask, ctx);
         self.check_owners(ask, ctx);
         self.prefer_admins(ctx);
@@ -147,6 +154,22 @@ impl Owner {
     pub(in crate::owner) fn ensure_audit(&mut self, ctx: &Ctx<'_>) {
         self.liveness
             .schedule_audit(ctx.now + ctx.config.audit, &mut self.timers);
+    }
+
+    /// The digest of the placements on a node. `None` if the node needs a full audit: it is of an older version, it is a
+    /// worker whose proofs audits renew, or a placement is not known to be running.
+    fn digest(&self, node: NodeId, ctx: &Ctx<'_>) -> Option<u64> {
+        let fixed = ctx.gossip.member(&node)?.fixed?;
+        if !knows_v10(fixed) || !ctx.is_admin(&node) {
+            return None;
+        }
+        let mut placements = self.scheduler.placements().at(&node);
+        placements.try_fold(0, |sum, id| {
+            let task = self.jobs.task(id)?;
+            let (epochs, is_ready) = ((task.epoch, task.token()), task.ready_since.is_some());
+            (task.state == TaskState::Running && task.is_confirmed() && !task.halting)
+                .then(|| sum ^ checksum(id, epochs, is_ready, task.health))
+        })
     }
 
     /// Asks a node about its expected placements. Pending claims are excluded, because they get their own replies.
