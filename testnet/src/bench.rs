@@ -8,6 +8,7 @@ pub(crate) mod error;
 pub(crate) mod host;
 mod hq;
 mod idle;
+mod ingress;
 mod interference;
 mod latency;
 mod loaded;
@@ -20,6 +21,7 @@ mod sharing;
 pub(crate) mod stamp;
 mod stats;
 pub(crate) mod targets;
+mod transfer;
 mod world;
 
 use std::path::PathBuf;
@@ -81,6 +83,10 @@ enum Part {
     Latency,
     /// No-op tasks per second, compared with a bare spawn loop and, if installed, HyperQueue
     Rate,
+    /// CPU per HTTP request of the ingress, compared with nginx and, if installed, Traefik and Caddy
+    Ingress,
+    /// Bulk transfer by service name between two nodes, compared with direct TCP
+    Transfer,
     /// Memory, CPU and gossip traffic of idle clusters of 1, 5 and 20 nodes
     Idle,
     /// Gossip traffic of a busy cluster of 20 nodes
@@ -278,9 +284,14 @@ async fn one(part: Part, report: &mut Report, scale: &Scale) -> Result<(), Bench
         }
         Part::Rate => {
             for nodes in [1, 4] {
-                rate::run(report, scale, nodes).await?;
+                rate::run(report, scale, nodes, false).await?;
+            }
+            if rustix::process::geteuid().is_root() {
+                rate::run(report, scale, 4, true).await?;
             }
         }
+        Part::Ingress => ingress::run(report, scale).await?,
+        Part::Transfer => transfer::run(report, scale).await?,
         Part::Idle => {
             for nodes in scale.idle_clusters {
                 idle::idle(report, scale, *nodes).await?;

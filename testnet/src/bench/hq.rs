@@ -9,6 +9,7 @@ use tokio::process::{Child, Command};
 
 use super::BenchError;
 use super::rate::NO_OP;
+use super::world::find_program;
 
 /// Maximum time for the server to start and the workers to connect.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -21,9 +22,7 @@ pub(crate) struct Hq(PathBuf);
 impl Hq {
     /// Searches `PATH` for `hq`.
     pub(crate) fn find() -> Option<Self> {
-        let path = std::env::var_os("PATH")?;
-        let there = |dir: PathBuf| Some(dir.join("hq")).filter(|file| file.is_file());
-        std::env::split_paths(&path).find_map(there).map(Self)
+        find_program("hq").map(Self)
     }
 
     /// Measures tasks per second with the given number of workers.

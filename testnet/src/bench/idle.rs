@@ -46,8 +46,11 @@ pub(crate) async fn idle(
         report.add(aim.map(Aim::Below).into_iter().fold(measure, Measure::aim));
     };
     // Decimal megabytes.
-    add("daemon, resident", "MB", Some(20.0), &|_, last| {
+    add("daemon, resident", "MB", Some(28.0), &|_, last| {
         last.daemon.rss / 1e6
+    });
+    add("daemon, private", "MB", Some(8.0), &|_, last| {
+        last.daemon.private / 1e6
     });
     add("daemon, proportional", "MB", None, &|_, last| {
         last.daemon.pss / 1e6

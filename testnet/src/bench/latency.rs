@@ -25,12 +25,16 @@ pub(crate) async fn run(
     let world = World::start(&scale.exe, nodes).await?;
     let mut stamps =
         Stamps::open(world.dir()).map_err(BenchError::io("cannot create the timestamp FIFO"))?;
+    let bare = bare(&mut stamps, scale.latency_samples / 2).await?;
     if nodes == 1 {
-        let bare = bare(&mut stamps, scale.latency_samples / 2).await?;
         add(report, 0, "bare spawn of the same program", &bare, false);
     }
     let (running, answered) = through(&world, &mut stamps, scale.latency_samples).await?;
     add(report, nodes, "submit to running", &running, true);
+    let ratio = running.median() / bare.median();
+    report.add(
+        Measure::one(PART, "p50 relative to a bare spawn", nodes, "x", ratio).aim(Aim::Below(3.0)),
+    );
     add(
         report,
         nodes,

@@ -13,6 +13,8 @@ pub(crate) struct Usage {
     pub(crate) rss: f64,
     /// Resident memory in bytes, with shared pages counted proportionally.
     pub(crate) pss: f64,
+    /// Resident memory in bytes that no file backs.
+    pub(crate) private: f64,
     /// Cumulative CPU time in seconds.
     pub(crate) cpu: f64,
 }
@@ -21,6 +23,7 @@ impl AddAssign for Usage {
     fn add_assign(&mut self, other: Self) {
         self.rss += other.rss;
         self.pss += other.pss;
+        self.private += other.private;
         self.cpu += other.cpu;
     }
 }
@@ -32,6 +35,7 @@ pub(crate) fn usage_of(pid: u32) -> Option<Usage> {
     Some(Usage {
         rss: kilobytes(&status, "VmRSS:")?,
         pss: kilobytes(&rollup, "Pss:").unwrap_or_default(),
+        private: kilobytes(&status, "RssAnon:").unwrap_or_default(),
         cpu: cpu(pid)?,
     })
 }

@@ -15,6 +15,7 @@ use super::world::{EventStream, World, ensure_succeeded, job};
 use super::{BenchError, Scale};
 
 const PART: &str = "no-op tasks per second";
+const OTHER_USER: &str = "no-op tasks per second, as another user";
 /// The command that both the baseline and the tasks run.
 pub(crate) const NO_OP: &str = "/bin/true";
 /// Cluster size to which the targets apply.
@@ -32,17 +33,23 @@ struct Rounds {
     of_rival: Vec<f64>,
 }
 
-/// Measures a cluster of `nodes` nodes. If HyperQueue is installed, alternates with it, using as many workers.
+/// Measures a cluster of `nodes` nodes. If HyperQueue is installed, alternates with it, using as many workers. With
+/// `changes_user`, tasks run as `nobody`, as by default under a root daemon.
 pub(crate) async fn run(
     report: &mut Report,
     scale: &Scale,
     nodes: usize,
+    changes_user: bool,
 ) -> Result<(), BenchError> {
     let hq = Hq::find();
     if hq.is_none() && nodes == JUDGED {
         report.skip("HyperQueue: skipped (`hq` is not installed)");
     }
-    let world = World::start(&scale.exe, nodes).await?;
+    let (part, flags) = match changes_user {
+        true => (OTHER_USER, &["--task-user=nobody"][..]),
+        false => (PART, &[][..]),
+    };
+    let world = World::with_flags(&scale.exe, nodes, flags).await?;
     through(&world, scale.rate_tasks / 10).await?;
     let owner_cpu = || {
         world.members()[0]
@@ -81,7 +88,7 @@ pub(crate) async fn run(
     let mut add = |what, nodes, unit, values: Vec<f64>, aim: Option<Aim>| {
         if !values.is_empty() {
             let sample: Sample = values.into_iter().collect();
-            let measure = Measure::median(PART, what, nodes, unit, &sample);
+            let measure = Measure::median(part, what, nodes, unit, &sample);
             let aim = aim.filter(|_| nodes == JUDGED);
             report.add(aim.into_iter().fold(measure, Measure::aim));
         }

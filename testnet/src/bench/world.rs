@@ -1,5 +1,9 @@
 //! A benchmark cluster in a temporary directory.
 
+use std::fs::Permissions;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -66,12 +70,23 @@ pub(crate) struct World {
 impl World {
     /// Starts `nodes` daemons.
     pub(crate) async fn start(exe: &Path, nodes: usize) -> Result<Self, BenchError> {
+        Self::with_flags(exe, nodes, &[]).await
+    }
+
+    /// Starts `nodes` daemons, passing `flags` to each.
+    pub(crate) async fn with_flags(
+        exe: &Path,
+        nodes: usize,
+        flags: &[&str],
+    ) -> Result<Self, BenchError> {
         eprintln!("  {nodes} daemon(s)");
         let dir = tempfile::Builder::new()
             .prefix("starling-bench-")
+            // Tasks may run as another user.
+            .permissions(Permissions::from_mode(0o711))
             .tempdir()
             .map_err(BenchError::io("cannot create a temporary directory"))?;
-        let fleet = Fleet::start(exe, dir.path(), nodes, &[]).await?;
+        let fleet = Fleet::start(exe, dir.path(), nodes, flags).await?;
         Ok(Self { fleet, dir })
     }
 
@@ -150,4 +165,29 @@ pub(crate) async fn ensure_succeeded(client: &Client, job: &str) -> Result<JobSu
     Err(BenchError::Wrong(format!(
         "not all tasks of job {job} succeeded: {summary:?}"
     )))
+}
+
+/// Searches `PATH` for a program.
+pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).find_map(|dir| Some(dir.join(name)).filter(|file| file.is_file()))
+}
+
+/// A loopback address whose port is free.
+pub(crate) fn free_address() -> Result<SocketAddr, BenchError> {
+    let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|it| it.local_addr());
+    free.map_err(BenchError::io("cannot find a free port"))
+}
+
+/// Repeats an attempt until it succeeds. After [`WAIT_TIMEOUT`], returns its last error.
+pub(crate) async fn retry<T>(attempt: impl AsyncFn() -> io::Result<T>) -> io::Result<T> {
+    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
+    loop {
+        match tokio::time::timeout_at(deadline, attempt()).await? {
+            Err(_) if tokio::time::Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            result => return result,
+        }
+    }
 }

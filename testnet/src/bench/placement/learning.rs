@@ -30,6 +30,7 @@ const CROWDED: (u32, f64) = (4, 0.35);
 
 const LEARNED: &str = "kind = \"learned\"";
 const MEAN: &str = "performance_mean";
+const MESSAGES: &str = "placement_per_task";
 const ALL: [&str; 4] = [STARLING, "oracle", "p2c", BLIND];
 
 /// One setting of the row.
@@ -216,6 +217,9 @@ pub(super) fn learning(quick: bool, size: Option<u32>, data: Option<&Path>) -> R
     ];
     let (mut aims, mut skipped) = (aims_at_any_size(), Vec::new());
     aims.push(reporting.at_least(MEAN, 0.92));
+    let messages =
+        |setting, most| Aim::alone(cell(setting, STARLING, MESSAGES), Bound::AtMost(most));
+    aims.push(messages(EXACT, 30.0));
     if size.is_none() {
         variants.push(Variant {
             name: "cold, more gossip",
@@ -230,6 +234,7 @@ pub(super) fn learning(quick: bool, size: Option<u32>, data: Option<&Path>) -> R
         let partitioned = cell("cold, partitioned", STARLING, CURVE[9]);
         let whole = cell("cold", STARLING, CURVE[9]);
         aims.push(Aim::ratio(partitioned, whole, Bound::AtLeast(0.95)));
+        aims.push(messages("cold, partitioned", 100.0));
         aims.extend(cold.aims_against_rivals());
         if let Some(data) = data {
             let pairs = measured(cold, data);
@@ -274,7 +279,7 @@ fn columns() -> Vec<Column> {
         column("reserved", "slots used"),
         column("live_per_task", "probes/task"),
         column(ASKED, "with claims"),
-        column("placement_per_task", "messages/task"),
+        column(MESSAGES, "messages/task"),
         column("view_age_mean", "view age s"),
     ];
     let curve = CURVE.iter().zip(CURVE_HEADS);

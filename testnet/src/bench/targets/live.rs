@@ -22,7 +22,7 @@ use super::inputs::random;
 use super::table::{Bound, STARLING, Table, Unit, mean, share};
 use crate::bench::classes::pinned_daemon;
 use crate::bench::sharing::quantile;
-use crate::bench::world::WAIT_TIMEOUT;
+use crate::bench::world::{WAIT_TIMEOUT, free_address};
 use crate::bench::{BenchError, find_exe};
 
 const NAME: &str = "web";
@@ -140,8 +140,7 @@ pub(super) async fn measure(args: &Args) -> Result<Table, BenchError> {
 }
 
 async fn start(exe: &Path, dir: &Path) -> Result<(Fleet, SocketAddr), BenchError> {
-    let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|it| it.local_addr());
-    let ingress = free.map_err(BenchError::io("cannot find a free port"))?;
+    let ingress = free_address()?;
     let (plain, http) = (
         ["--no-containers", "--no-vms"],
         format!("--ingress-http={ingress}"),
