@@ -30,6 +30,10 @@ const MAX_EXCESS: f64 = 16.0;
 /// Minimum estimate for which run times are imputed. A shorter one may be the time per unit of a class that reports
 /// progress, whose task is still starting.
 const MIN_IMPUTED_SECONDS: f64 = 10.0;
+/// A task is overdue when it has run for this multiple of its predicted time.
+const OVERDUE_MARGIN: f64 = 1.2;
+/// The run time that is recorded for an overdue task, as a multiple of its elapsed time.
+const IMPUTED_FACTOR: f64 = 2.0;
 
 /// Microseconds per hour.
 const HOUR: u64 = 3_600_000_000;
@@ -51,13 +55,8 @@ impl Engine {
                 }
                 Measured::Running(seconds, met) => {
                     if self.is_overdue(class, seconds, &met, neighbours) {
-                        self.learn_time(
-                            class,
-                            2.0 * seconds,
-                            &met,
-                            neighbours,
-                            now,
-                        );
+                        let imputed = IMPUTED_FACTOR * seconds;
+                        self.learn_time(class, imputed, &met, neighbours, now);
                     }
                 }
                 Measured::Failed(suspects) => self.learn_failure(class, &suspects, now),
@@ -170,18 +169,14 @@ impl Engine {
     ) -> bool {
         let (learned, id) = (&self.knowledge.learned, ClassId::of(class));
         let platform = &self.gossip.my_fixed().platform;
-        let Some(neighbours) = neighbours else {
+        let alone = learned.speed(id, platform).and_then(|speed| speed.seconds);
+        let (Some(alone), Some(neighbours)) = (alone, neighbours) else {
             return false;
         };
-        let Some(speed) = learned.speed(id, platform) else {
-            return seconds > 1e9;
-        };
-        let alone = speed.seconds.unwrap_or(0.0);
         let tasks = Colocation::new(learned, 0.0, neighbours.iter().copied());
-        let slowdown = libm::exp(1.0 * tasks.on(platform).newcomer(id).mean);
+        let slowdown = libm::exp(tasks.on(platform).newcomer(id).mean);
         let waited = met.cpu.map_or(1.0, |cpu| cpu.slowdown);
-        alone >= MIN_IMPUTED_SECONDS
-            && seconds > 1.2 * alone * slowdown * waited
+        alone >= MIN_IMPUTED_SECONDS && seconds > OVERDUE_MARGIN * alone * slowdown * waited
     }
 
     /// Records the duration of a task, or of one unit of its work.

@@ -51,6 +51,9 @@ impl RetainedLogs {
             // Without a file, the output of an earlier attempt would pass for that of this one.
             let _ = super::file::touch(&dir.join(file_name(key, "out")));
         }
+        if !dir.exists() {
+            return;
+        }
         let files = SUFFIXES.map(|suffix| fs::metadata(dir.join(file_name(key, suffix))).ok());
         let times = files.iter().flatten().map(|meta| meta.modified().ok());
         let Some(at) = times.max() else { return };

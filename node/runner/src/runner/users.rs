@@ -3,10 +3,13 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::chown;
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 
 use crate::error::UserError;
+
+/// The files of users and of groups.
+const DATABASE: [&str; 2] = ["/etc/passwd", "/etc/group"];
 
 /// A user that a task may run as.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,11 +38,41 @@ impl User {
     }
 }
 
+/// The user that was found last. It is valid until one of the files changes.
+#[derive(Debug, Default)]
+pub(super) struct UserCache(Option<(String, [Option<FileVersion>; 2], User)>);
+
+/// A file's inode, size and time of last change.
+type FileVersion = (u64, u64, i64, i64);
+
+impl UserCache {
+    /// Finds a user by name or ID.
+    pub(super) fn find(&mut self, wanted: &str) -> Result<User, UserError> {
+        self.find_with(wanted, DATABASE.map(Path::new))
+    }
+
+    fn find_with(&mut self, wanted: &str, files: [&Path; 2]) -> Result<User, UserError> {
+        let versions = files.map(|file| {
+            let meta = fs::metadata(file).ok()?;
+            Some((meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec()))
+        });
+        if let Some((name, cached, user)) = &self.0
+            && (name.as_str(), *cached) == (wanted, versions)
+        {
+            return Ok(user.clone());
+        }
+        let passwd = fs::read_to_string(files[0]).map_err(UserError::Read)?;
+        let groups = fs::read_to_string(files[1]).unwrap_or_default();
+        let user = find_in(wanted, &passwd, &groups);
+        let user = user.ok_or_else(|| UserError::NotFound(wanted.to_owned()))?;
+        self.0 = Some((wanted.to_owned(), versions, user.clone()));
+        Ok(user)
+    }
+}
+
 /// Finds a user by name or ID.
 pub(super) fn find(wanted: &str) -> Result<User, UserError> {
-    let passwd = fs::read_to_string("/etc/passwd").map_err(UserError::Read)?;
-    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
-    find_in(wanted, &passwd, &groups).ok_or_else(|| UserError::NotFound(wanted.to_owned()))
+    UserCache::default().find(wanted)
 }
 
 /// The user ID and primary group ID of a local user.
@@ -49,7 +82,7 @@ pub fn user_ids(wanted: &str) -> Result<(u32, u32), UserError> {
 
 /// The ID of a local group, if it exists.
 pub fn group_number(name: &str) -> Option<u32> {
-    let groups = fs::read_to_string("/etc/group").ok()?;
+    let groups = fs::read_to_string(DATABASE[1]).ok()?;
     groups.lines().find_map(|line| {
         let mut fields = line.split(':');
         (fields.next()? == name).then(|| fields.nth(1)?.parse().ok())?
@@ -109,5 +142,20 @@ mod tests {
         assert_eq!(find_in("1001", passwd, group), Some(ann));
         assert_eq!(find_in("", passwd, group), None);
         assert_eq!(find_in("carl", passwd, group), None);
+    }
+
+    #[test]
+    fn a_cached_user_follows_changes_of_the_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let (passwd, group) = (dir.path().join("passwd"), dir.path().join("group"));
+        let mut cache = UserCache::default();
+        let mut groups = |name| Some(cache.find_with(name, [&passwd, &group]).ok()?.groups);
+        fs::write(&passwd, "ann:x:1001:100::/home/ann:/bin/sh\n").unwrap();
+        assert_eq!(groups("ann"), Some(vec![100]));
+        assert_eq!(groups("bob"), None);
+        fs::write(&group, "video:x:44:ann\n").unwrap();
+        assert_eq!(groups("ann"), Some(vec![44, 100]));
+        fs::write(&passwd, "").unwrap();
+        assert_eq!(groups("ann"), None);
     }
 }

@@ -77,6 +77,8 @@ fn parse(text: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -106,7 +108,7 @@ mod tests {
     fn pressure_is_zero_without_a_previous_reading() {
         // The first reading has no baseline, as on a kernel without stall times.
         let mut stalls = Stalls {
-            sources: [const { StallSource::Machine }; 3],
+            sources: [(); 3].map(|()| Some(Counters::open("/proc/pressure/cpu"))),
             before: [None; 3],
         };
         let pressure = stalls.over(Duration::from_secs(1));

@@ -163,6 +163,18 @@ fn another_cluster_starts_from_exported_cells_until_they_are_forgotten() {
 }
 
 #[test]
+fn an_overdue_task_is_learned_before_it_exits() {
+    let (mut world, nodes) = formed(1, 2);
+    run(&mut world, nodes[0], spec("encode", "n1", 2, 20_000));
+    let job = world.submit(nodes[0], spec("encode", "n0", 1, 900_000));
+    world.run_for(25 * SECOND);
+    assert_eq!(seconds(&world, nodes[1], "encode", "slow"), None);
+    let is_slow = |w: &World| speed(w, nodes[1], "encode", "slow").is_some_and(|it| it < 0.4);
+    assert!(world.run_until(300 * SECOND, is_slow));
+    assert!(!finished(&world, nodes[0], job.unwrap()));
+}
+
+#[test]
 fn failed_runs_are_not_learned() {
     let (mut world, nodes) = formed(3, 3);
     let mut failing = spec("broken", "n1", 5, 200);

@@ -1,5 +1,8 @@
 //! Job ownership: replication of job records, takeover, and machines that start alone.
 
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::Duration;
 
 use crate::acting_owner::acting_job;
@@ -325,8 +328,8 @@ fn a_machine_that_boots_alone_restarts_its_tasks() {
 #[test]
 fn replicating_a_large_job_needs_few_messages() {
     let (mut world, nodes) = formed(6, 8);
-    let count = std::rc::Rc::new(std::cell::Cell::new((0_u64, 0_u64)));
-    let seen = std::rc::Rc::clone(&count);
+    let count = Rc::new(Cell::new((0_u64, 0_u64)));
+    let seen = Rc::clone(&count);
     world.loses = Some(Box::new(move |_, _, message| {
         if let Message::Jobs(JobMessage::Copy { .. } | JobMessage::Copied { .. }) = message {
             let (messages, bytes) = seen.get();
@@ -342,4 +345,63 @@ fn replicating_a_large_job_needs_few_messages() {
     println!("2000 tasks: {messages} messages and {bytes} bytes between owners");
     assert!(bytes < 2_000 * 2 * 160, "{bytes} bytes");
     assert!(messages < 2_000, "{messages} messages");
+}
+
+/// Counts the messages of one kind from now on.
+fn count_messages(world: &mut World, is_counted: fn(&JobMessage) -> bool) -> Rc<Cell<u64>> {
+    let count = Rc::new(Cell::new(0));
+    let seen = Rc::clone(&count);
+    world.loses = Some(Box::new(move |_, _, message| {
+        let is_match = matches!(message, Message::Jobs(message) if is_counted(message));
+        seen.set(seen.get() + u64::from(is_match));
+        false
+    }));
+    count
+}
+
+/// A former owner that had announced a job's end exchanged replicas with the acting owner in a loop.
+#[test]
+fn jobs_that_finished_during_a_partition_need_few_replicas() {
+    for seed in 0..4 {
+        let (mut world, nodes) = formed(seed, 10);
+        for (index, node) in (1..).zip(nodes.iter().cycle().take(30)) {
+            world.submit(*node, spec(1, index * 5_000, 100)).unwrap();
+        }
+        world.run_for(2 * SECOND);
+        world.cut(&nodes[..5], &nodes[5..]);
+        world.run_for(120 * SECOND);
+        world.heal();
+        let copies = count_messages(&mut world, |it| matches!(it, JobMessage::Copy { .. }));
+        world.run_for(60 * SECOND);
+        assert!(copies.get() < 30 * 15, "seed {seed}: {}", copies.get());
+    }
+}
+
+#[test]
+fn hosts_that_agree_with_a_digest_do_not_reply() {
+    let (mut world, nodes) = formed(1, 5);
+    let job = world.submit(nodes[0], spec(40, 900_000, 100)).unwrap();
+    world.run_for(20 * SECOND);
+    let mut hosts: BTreeSet<_> = crate::common::running(&world, job).into_iter().collect();
+    hosts.remove(&nodes[0]);
+    assert!(!hosts.is_empty());
+    let replies = count_messages(&mut world, |it| {
+        matches!(it, JobMessage::Reports { .. } | JobMessage::AuditMismatch)
+    });
+    // One of six audits is a full one, which each host answers.
+    world.run_for(60 * SECOND);
+    assert_eq!(replies.get(), hosts.len() as u64);
+}
+
+#[test]
+fn a_wrong_digest_causes_a_full_audit() {
+    let (mut world, nodes) = formed(1, 2);
+    let job = world.submit(nodes[0], spec(8, 900_000, 400)).unwrap();
+    world.run_for(2 * SECOND);
+    let audits = count_messages(&mut world, |it| matches!(it, JobMessage::Audit(_)));
+    let digest = Message::Jobs(JobMessage::AuditDigest(1));
+    world.inject(nodes[0], nodes[1], &digest);
+    world.run_for(SECOND);
+    assert_eq!(audits.get(), 1);
+    assert_eq!(starts(&world, job), [1; 8]);
 }

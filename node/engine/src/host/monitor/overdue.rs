@@ -15,6 +15,8 @@ use crate::host::placements::Stage;
 
 /// Age of a task at its first check.
 const FIRST_CHECK: Duration = Duration::from_secs(30);
+/// Ratio of a task's ages at consecutive checks.
+const CHECK_GROWTH: f64 = 1.4;
 /// Age after which a task is no longer checked.
 const LAST_CHECK: Duration = Duration::from_secs(24 * 3600);
 
@@ -51,7 +53,7 @@ impl Host {
             };
             let age = now.since(held.since);
             if age < LAST_CHECK {
-                let next = held.since + age.mul_f64(1.4);
+                let next = held.since + age.mul_f64(CHECK_GROWTH);
                 self.monitor.checks.0.insert((next, task, epoch));
             }
             if let Some((seconds, met)) = held.elapsed(&self.monitor.pressure, now) {

@@ -25,7 +25,7 @@ use crate::procfs;
 use crate::runner::marks;
 use crate::runner::program::{is_transient, reason, resolve};
 use crate::runner::streams::Stream;
-use crate::runner::users::{self, User};
+use crate::runner::users::{self, User, UserCache};
 use crate::runner::work::Workspace;
 use crate::vms::VARIABLE;
 
@@ -87,6 +87,7 @@ pub(super) struct Spawner {
     uid: u32,
     /// The runner's user, if it is in the user database.
     me: Option<User>,
+    users: UserCache,
     /// The umask of tasks. The runner itself uses `PRIVATE`.
     umask: Mode,
     /// The original open file limit, which tasks get, and the runner's raised limit.
@@ -122,6 +123,7 @@ impl Spawner {
             lang: std::env::var_os("LANG").unwrap_or_else(|| DEFAULT_LANG.into()),
             uid,
             me: users::find(&uid.to_string()).ok(),
+            users: UserCache::default(),
             umask: rustix::process::umask(PRIVATE),
             files: (before, raised),
         })
@@ -134,7 +136,7 @@ impl Spawner {
 
     /// Spawns a task's process. `mark` identifies the task's processes.
     pub(super) fn spawn(
-        &self,
+        &mut self,
         launch: &Launch,
         mark: &str,
         step: EnterStep<'_>,
@@ -287,11 +289,14 @@ impl Spawner {
     }
 
     /// The user to become; none if that is the runner's own.
-    fn user(&self, launch: &Launch) -> Result<Option<User>, Failure> {
+    fn user(&mut self, launch: &Launch) -> Result<Option<User>, Failure> {
         let Some(wanted) = &launch.user else {
             return Ok(None);
         };
-        let user = users::find(wanted).map_err(|error| Failure::Permanent(error.to_string()))?;
+        let user = self
+            .users
+            .find(wanted)
+            .map_err(|error| Failure::Permanent(error.to_string()))?;
         if user.uid == self.uid {
             return Ok(None);
         }
