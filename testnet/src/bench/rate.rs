@@ -34,7 +34,7 @@ struct Rounds {
 }
 
 /// Measures a cluster of `nodes` nodes. If HyperQueue is installed, alternates with it, using as many workers. With
-/// `changes_user`, tasks run as `nobody`, as by default under a root daemon.
+/// `changes_user`, tasks run as an unprivileged user, which is the default for a root daemon.
 pub(crate) async fn run(
     report: &mut Report,
     scale: &Scale,
