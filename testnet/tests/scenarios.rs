@@ -39,7 +39,7 @@ fn example_writes_its_report_and_has_a_stable_digest() {
     let shown = text(&ran.stdout);
     // Update this digest deliberately when the engine, the scenario or the simulator changes.
     assert!(
-        shown.contains("starling, seed 1: 9728 events, digest 8f5cd35865076686"),
+        shown.contains("starling, seed 1: 9707 events, digest 107a65377e27037d"),
         "{shown}"
     );
     assert!(shown.contains("starling:-live,-bounce"));

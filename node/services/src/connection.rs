@@ -88,7 +88,9 @@ impl<T: Send> Channel for Reusable<T> {
         // Boxed, so that a request on an idle connection does not allocate its state.
         let stream = Box::pin(Stream::open(directory, located, port, caller)).await?;
         let (task, epoch) = located.endpoint.key();
-        let backend = located.endpoint.is_shareable.then_some((task, epoch, port));
+        // A request on an open tunnel to a partitioned node would wait until the link times out.
+        let is_reusable = located.endpoint.is_shareable && located.node == directory.me();
+        let backend = is_reusable.then_some((task, epoch, port));
         Ok(Self::New(stream, backend))
     }
 }

@@ -158,7 +158,8 @@ impl Relays {
             let mut directions = JoinSet::new();
             while let Ok((near, _)) = listener.accept().await
                 && let Ok(far) = TcpStream::connect(target).await
-                && near.set_nodelay(true).and(far.set_nodelay(true)).is_ok()
+                && near.set_nodelay(true).is_ok()
+                && far.set_nodelay(true).is_ok()
             {
                 let (near, far) = (near.into_split(), far.into_split());
                 directions.spawn(delay(near.0, far.1, Arc::clone(&bytes)));

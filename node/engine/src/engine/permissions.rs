@@ -78,8 +78,7 @@ impl<'a> Screen<'a> {
             | JobMessage::FindRuns { .. }
             | JobMessage::VolumesSum(_)
             | JobMessage::VolumeCopiesSum(_) => {}
-            // Entries of the membership log carry their own signatures.
-            JobMessage::Trust(_) => {}
+            JobMessage::Trust(_) => {} // Entries of the membership log carry their own signatures.
             // The host applies these only for the owners that a claim or `Acting` has named.
             JobMessage::Halt(_)
             | JobMessage::Noted(_)
