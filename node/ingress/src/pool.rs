@@ -1,4 +1,4 @@
-//! HTTP/1.1 connections to tasks that stay open between requests.
+//! HTTP/1.1 connections to local tasks, which stay open between requests.
 //!
 //! Only safe requests without a body use them. A task may close an idle connection just as a request is sent, and only
 //! those requests can be repeated. Nor can they carry a second request that the task would attribute to the next client.
