@@ -19,6 +19,7 @@ mod compact;
 mod compat;
 pub mod constraint;
 pub mod decision;
+pub mod delay;
 pub mod demand;
 pub mod fairness;
 pub mod feasible;

@@ -13,7 +13,7 @@ use starling_sim::sim::{Options, SimSigner, World};
 use starling_sim::truth::Truth;
 use starling_wire::gossip::GossipMessage;
 use starling_wire::observation::{ImportedCell, column_name};
-use starling_wire::{JobSpec, Message, NodeId, Observation, Outcome, SignedObservation, labels};
+use starling_wire::{JobSpec, Message, NodeId, Observation, Outcome, Restart, SignedObservation, labels};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -172,6 +172,47 @@ fn an_overdue_task_is_learned_before_it_exits() {
     let is_slow = |w: &World| speed(w, nodes[1], "encode", "slow").is_some_and(|it| it < 0.4);
     assert!(world.run_until(300 * SECOND, is_slow));
     assert!(!finished(&world, nodes[0], job.unwrap()));
+}
+
+/// Submits `job` of a class that takes 40 s on n0 and 2 s on n1, while n1 is full for `busy_millis`. Returns the index
+/// of the machine on which it starts, and the whole seconds until then.
+fn start_beside_busy_machine(busy_millis: u32, change: impl FnOnce(&mut JobSpec)) -> (usize, u64) {
+    let (mut world, nodes) = formed(1, 2);
+    run(&mut world, nodes[0], spec("encode", "n0", 4, 40_000));
+    run(&mut world, nodes[0], spec("encode", "n1", 4, 2_000));
+    let is_known = |w: &World| speed(w, nodes[0], "encode", "slow").is_some_and(|it| it < 0.1);
+    assert!(world.run_until(60 * SECOND, is_known));
+    world.submit(nodes[0], spec("other", "n1", 4, busy_millis)).unwrap();
+    world.run_for(SECOND);
+    let mut anywhere = spec("encode", "n0", 1, 2_000);
+    anywhere.constraints.clear();
+    change(&mut anywhere);
+    let submitted = world.now();
+    let job = world.submit(nodes[0], anywhere).unwrap();
+    assert!(world.run_until(60 * SECOND, |w| !starts(w, job).is_empty()));
+    let (_, starts) = world.starts.iter().find(|(task, _)| task.job == job).unwrap();
+    let (at, node) = starts[0];
+    let index = nodes.iter().position(|it| *it == node).unwrap();
+    (index, at.since(submitted).as_secs())
+}
+
+#[test]
+fn a_batch_task_waits_for_a_much_faster_machine() {
+    assert_eq!(start_beside_busy_machine(5_500, |_| {}), (1, 4));
+}
+
+#[test]
+fn a_slow_machine_is_accepted_after_a_quarter_of_the_predicted_run_time() {
+    let (machine, waited) = start_beside_busy_machine(600_000, |_| {});
+    assert!(machine == 0 && (8..=10).contains(&waited), "n{machine} after {waited} s");
+}
+
+#[test]
+fn services_and_constrained_tasks_do_not_wait_for_a_faster_machine() {
+    let service = |job: &mut JobSpec| job.restart = Restart::Always;
+    assert_eq!(start_beside_busy_machine(5_500, service), (0, 0));
+    let constrain = |job: &mut JobSpec| job.constraints.push("name!=n1".parse().unwrap());
+    assert_eq!(start_beside_busy_machine(5_500, constrain), (0, 0));
 }
 
 #[test]

@@ -79,6 +79,9 @@ pub(super) fn describe_capacity(spec: &JobSpec) -> String {
 pub(super) const UNCONTENDED_NODE: &str =
     "a node where it does not push another task over its slowdown limit";
 
+/// Describes the node that a task waits for while it avoids slow platforms.
+pub(super) const FASTER_NODE: &str = "a node that is much faster for its class than the free ones";
+
 /// The reason why a node that replied to a probe would accept no task.
 enum NoCapacity {
     Miss(Miss),

@@ -15,6 +15,7 @@ use starling_wire::{NodeId, Time};
 use super::Placer;
 use super::candidates::facts_of;
 use super::claim::ClaimSource;
+use super::platforms::PlatformDelays;
 use super::queue::Lane;
 use super::round::ROUND_TASKS;
 use super::volumes::Binding;
@@ -331,7 +332,9 @@ impl Placer<'_> {
         };
         let is_avoided =
             self.scheduler.failing.avoids(&node, ctx.now) || job.is_backed_off(&node, ctx.now);
+        let delays = PlatformDelays::of(job, &self.scheduler.queue, ctx);
         if (is_avoided && another_could_run(job, ctx))
+            || delays.remaining(facts.platform, ctx).is_some()
             || job.batch.avoids(&node, ctx.now)
             || (job.is_host_bound() && !self.can_use(job, node, ctx))
         {

@@ -24,6 +24,8 @@ pub(super) struct Entry {
     blocked: Option<Time>,
     /// Number of consecutive rounds that found no capacity.
     failed_rounds: u32,
+    /// The time of the first of those rounds.
+    waits_since: Time,
     /// Nodes probed since the job last waited. The next round prefers others.
     asked: BTreeSet<NodeId>,
     /// Whether the job last waited for its project's quota.
@@ -55,6 +57,14 @@ impl Entry {
     /// Whether the last round left a task unplaced.
     pub(super) const fn waits(&self) -> bool {
         self.failed_rounds > 0
+    }
+
+    /// The time since a round first left a task unplaced.
+    pub(super) fn waited(&self, now: Time) -> Duration {
+        match self.waits() {
+            true => now.since(self.waits_since),
+            false => Duration::ZERO,
+        }
     }
 
     pub(super) const fn asked(&self) -> &BTreeSet<NodeId> {
@@ -183,6 +193,9 @@ impl Queue {
         let entry = self.jobs.entry(key).or_default();
         entry.is_over_quota = false;
         let until = now + pause.saturating_mul(1 << entry.failed_rounds.min(2));
+        if !entry.waits() {
+            entry.waits_since = now;
+        }
         entry.failed_rounds += 1;
         entry.blocked = Some(until);
         Blocked {

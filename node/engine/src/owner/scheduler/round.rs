@@ -8,14 +8,14 @@ use std::time::Duration;
 use starling_placement::plan::CachedNode;
 use starling_placement::sample::size;
 use starling_placement::{
-    Answer, Decision, Miss, Need, NodeLoad, Plan, Priority, Rule, best, could_ever, feasible, plan,
-    share,
+    Answer, Decision, Need, NodeLoad, Plan, Priority, Rule, best, could_ever, feasible, plan, share,
 };
-use starling_wire::{JobId, JobSpec, NodeId, TaskId, Time};
+use starling_wire::{JobId, JobSpec, NodeId, Time};
 
 use super::candidates::{facts_of, sample_view};
 use super::claim::ClaimSource;
 use super::explain::{self, describe_capacity, explain};
+use super::platforms::PlatformDelays;
 use super::volumes::Binding;
 use super::{Placer, Scheduler};
 use crate::context::{Ctx, as_candidate};
@@ -25,7 +25,7 @@ use crate::job::{Job, QueueKey, SearchLog, bounded_reason};
 use crate::owner::Owner;
 use crate::owner::jobs::Jobs;
 use crate::owner::timers::Timer;
-use crate::owner::zones::{is_spread, spread_replicas};
+use crate::owner::zones::is_spread;
 use crate::scout;
 
 /// Maximum number of tasks that one round places.
@@ -70,6 +70,8 @@ pub(super) struct Round {
     reasons: BTreeMap<NodeId, String>,
     /// Nodes where a task that this node placed holds a port that these need.
     port_conflicts: Vec<NodeId>,
+    /// The time until which the job avoids slow candidates, if the round omitted any.
+    delayed_until: Option<Time>,
     begun: Time,
     /// Maximum number of tasks to place.
     most: u32,
@@ -135,7 +137,12 @@ impl Placer<'_> {
         let spec = Arc::clone(&job.spec);
         let need = planned_need(&spec);
         let binding = self.scheduler.binding(&spec, self.jobs, ctx);
-        let places = places.filter(|_| binding == Binding::None);
+        let delays = PlatformDelays::of(job, &self.scheduler.queue, ctx);
+        let is_fast = |node| {
+            facts_of(ctx, node).is_none_or(|it| delays.remaining(it.platform, ctx).is_none())
+        };
+        // Scouts offer free nodes. If all are slow, the job needs the waitlists of busy ones.
+        let places = places.filter(|it| binding == Binding::None && it.iter().any(is_fast));
         let most = match binding {
             Binding::First => 1,
             _ => ready.min(ROUND_TASKS),
@@ -146,7 +153,9 @@ impl Placer<'_> {
             most
         };
         let view = self.view_for(&need, sampled, &binding, places, ctx);
-        let (view, port_conflicts, most) = self.usable(view, job, &need, most, entry.asked(), ctx);
+        let (mut view, port_conflicts, most) =
+            self.usable(view, job, &need, most, entry.asked(), ctx);
+        let delay = delays.omit_slow(&mut view, ctx);
         let is_asked = ctx.config.policy.live && places.is_none();
         let mut plan = if places.is_some() {
             scout::best_of(&need, most, &view, ctx)
@@ -166,6 +175,7 @@ impl Placer<'_> {
             answers: BTreeMap::new(),
             reasons: BTreeMap::new(),
             port_conflicts: waits_at,
+            delayed_until: delay.map(|delay| ctx.now + delay),
             begun: ctx.now,
             most,
         };
@@ -269,64 +279,6 @@ impl Placer<'_> {
             }
         }
         view
-    }
-
-    /// Filters the candidates for a round of at most `most` tasks. Returns the remaining ones, those excluded by a
-    /// port, and the number of tasks to place: one if replicas are spread over zones. Nodes where the job fails and
-    /// nodes that were `asked` before are excluded if there are others.
-    fn usable<'a>(
-        &self,
-        mut view: Vec<CachedNode<'a, NodeId>>,
-        job: &Job,
-        need: &Need<'_>,
-        most: u32,
-        asked: &BTreeSet<NodeId>,
-        ctx: &Ctx<'a>,
-    ) -> (Vec<CachedNode<'a, NodeId>>, Vec<(NodeId, Miss)>, u32) {
-        view.retain(|known| !job.batch.avoids(&known.node, ctx.now));
-        let mut port_conflicts = Vec::new();
-        view.retain(|known| {
-            let port = self.scheduler.port_taken(job, &known.node, self.jobs);
-            port_conflicts.extend(port.map(|port| (known.node, Miss::Port(port))));
-            port.is_none()
-        });
-        prefer(&mut view, need, |known| {
-            !job.is_backed_off(&known.node, ctx.now)
-        });
-        if job.spec.sharing.each_node {
-            let is_own = |task: TaskId| task.job == job.id || Some(task.job) == job.spec.replaces;
-            prefer(&mut view, need, |known| {
-                !self.scheduler.placements.at(&known.node).any(is_own)
-            });
-        }
-        let with_data = self.nodes_with_anonymous_volumes(job);
-        prefer(&mut view, need, |known| {
-            with_data.contains(&known.node) && feasible(need, &known.facts, &known.load).is_ok()
-        });
-        // Hosts do not check the ports that a job may share with its predecessor, so this owner places one task at a time.
-        let shares_ports = job.spec.required_ports() != job.spec.reserved_ports();
-        if shares_ports {
-            prefer(&mut view, need, |known| {
-                let mut tasks = self.scheduler.placements.at(&known.node);
-                feasible(need, &known.facts, &known.load).is_ok()
-                    && tasks.all(|task| job.spec.replaces != Some(task.job))
-            });
-        }
-        if job.needs_host() {
-            prefer(&mut view, need, |known| !asked.contains(&known.node));
-        }
-        let one_by_one =
-            spread_replicas(job, need, &mut view, ctx) || shares_ports || !with_data.is_empty();
-        // Failures of other jobs only break ties between the nodes that spread the replicas best.
-        prefer(&mut view, need, |known| {
-            !self.scheduler.failing.avoids(&known.node, ctx.now)
-        });
-        if !asked.is_empty() {
-            prefer(&mut view, need, |known| !asked.contains(&known.node));
-        }
-        let most = if one_by_one { 1 } else { most };
-        self.prefer_site(&mut view, job, need, most, ctx);
-        (view, port_conflicts, most)
     }
 
     /// A probe was answered.
@@ -533,6 +485,8 @@ impl Placer<'_> {
             "a node that its framework has not declined".to_owned()
         } else if round.plan.candidates.is_empty() && round.port_conflicts.is_empty() {
             explain::describe_node(&job.spec).to_owned()
+        } else if round.delayed_until.is_some() {
+            explain::FASTER_NODE.to_owned()
         } else if slows_others {
             explain::UNCONTENDED_NODE.to_owned()
         } else {
@@ -546,7 +500,11 @@ impl Placer<'_> {
         }
         let pause = (self.scheduler.mean_service * 2).clamp(MIN_BLOCK_DELAY, MAX_BLOCK_DELAY);
         let blocked = self.scheduler.queue.block(key, pause, ctx.now);
-        self.timers.set(blocked.until, Timer::Blocked(key.job));
+        let until = round
+            .delayed_until
+            .map_or(blocked.until, |it| it.min(blocked.until));
+        self.scheduler.queue.block_until(&key, until);
+        self.timers.set(until, Timer::Blocked(key.job));
         self.scheduler
             .queue
             .join_turns((demand.terms.priority, demand.terms.project.clone()), key);
@@ -565,7 +523,10 @@ impl Placer<'_> {
             blocked.count,
             ctx,
         );
-        self.seek_victims(key.job, ctx);
+        // A job that could start on a slower node preempts nothing.
+        if round.delayed_until.is_none() {
+            self.seek_victims(key.job, ctx);
+        }
     }
 }
 
@@ -576,23 +537,6 @@ fn planned_need(spec: &JobSpec) -> Need<'_> {
         need.resources.cpu = 0;
     }
     need
-}
-
-/// Keeps only the preferred nodes, if one of them could run the task.
-fn prefer(
-    view: &mut Vec<CachedNode<'_, NodeId>>,
-    need: &Need<'_>,
-    is_preferred: impl Fn(&CachedNode<'_, NodeId>) -> bool,
-) {
-    let is_able = |known: &CachedNode<'_, NodeId>| {
-        !known.load.draining && could_ever(need, &known.facts).is_ok()
-    };
-    if view
-        .iter()
-        .any(|known| is_able(known) && is_preferred(known))
-    {
-        view.retain(is_preferred);
-    }
 }
 
 /// The replies so far, in the order of the probes.
