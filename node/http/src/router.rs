@@ -1,6 +1,6 @@
 //! The router, its limits and the OpenAPI document.
 
-use std::sync::Arc;
+use std::sync::LazyLock;
 
 use axum::extract::DefaultBodyLimit;
 use axum::http::{Method, Uri};
@@ -9,7 +9,7 @@ use axum::{Router, middleware};
 use starling_api::{ApiError, clipped, codes};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{Modify, OpenApi};
-use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 use utoipa_axum::routes;
 
 use crate::extract::MAX_BODY;
@@ -64,8 +64,29 @@ impl Modify for Bearer {
     }
 }
 
-fn collected() -> OpenApiRouter<App> {
-    OpenApiRouter::with_openapi(Description::openapi())
+/// Collects routes, and optionally their descriptions. Those take several megabytes, which the allocator would retain.
+struct Collector {
+    router: OpenApiRouter<App>,
+    describes: bool,
+}
+
+impl Collector {
+    fn routes(self, routes: UtoipaMethodRouter<App>) -> Self {
+        self.merge(OpenApiRouter::new().routes(routes))
+    }
+
+    fn merge(mut self, mut other: OpenApiRouter<App>) -> Self {
+        if !self.describes {
+            *other.get_openapi_mut() = utoipa::openapi::OpenApi::default();
+        }
+        self.router = self.router.merge(other);
+        self
+    }
+}
+
+fn collected(describes: bool) -> OpenApiRouter<App> {
+    let router = OpenApiRouter::with_openapi(Description::openapi());
+    Collector { router, describes }
         .routes(routes!(jobs::submit, jobs::list))
         .merge(deploy::routes())
         .merge(lifecycle::routes())
@@ -136,11 +157,12 @@ fn collected() -> OpenApiRouter<App> {
         .routes(routes!(node_wide::page))
         .routes(routes!(node_wide::health))
         .routes(routes!(node_wide::metrics))
+        .router
 }
 
 /// The OpenAPI document, as JSON.
 pub fn openapi() -> String {
-    let (_, document) = collected().split_for_parts();
+    let (_, document) = collected(true).split_for_parts();
     document
         .to_pretty_json()
         .unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
@@ -148,13 +170,12 @@ pub fn openapi() -> String {
 
 /// Builds the router. The guard answers the requests that match no route.
 pub(crate) fn router(app: App) -> Router {
-    let (routes, document) = collected().split_for_parts();
-    let document: Arc<str> = document.to_pretty_json().unwrap_or_default().into();
+    static DOCUMENT: LazyLock<String> = LazyLock::new(openapi);
     let json = [(axum::http::header::CONTENT_TYPE, "application/json")];
-    routes
+    Router::from(collected(false))
         .route(
             "/openapi.json",
-            get(move || std::future::ready((json, document.to_string()))),
+            get(move || std::future::ready((json, DOCUMENT.as_str()))),
         )
         .merge(page::routes())
         .with_state(app.clone())

@@ -14,7 +14,8 @@ use starling_core::convert::views;
 use starling_core::handle::{EventLog, Request};
 use starling_engine::trust::Roster;
 use starling_engine::{
-    CommandError, Effect, Effects, Engine, Input, Reply, RequestId, Settled, TaskEvent, VolumeEvent,
+    CommandError, Effect, Effects, Engine, Event, Input, Reply, RequestId, Settled, TaskEvent,
+    VolumeEvent,
 };
 use starling_exec::{ExecEvent, ExecEvents, Executor as _, Executors, Launch, TaskLimits};
 use starling_net::NetEvent;
@@ -463,7 +464,7 @@ impl Driver {
     }
 
     fn act(&mut self, effects: Vec<Effect>) {
-        let mut leases = Vec::new();
+        let (mut leases, mut reports) = (Vec::new(), Vec::new());
         if effects.iter().any(super::task_changes::changes_tasks) {
             self.parts.task_changes.send_replace(());
         }
@@ -526,19 +527,8 @@ impl Driver {
                 }
                 #[allow(deprecated)] // The engine never emits them.
                 Effect::CopyVolume { .. } | Effect::UnpackVolume { .. } => {}
-                Effect::Reply { request, reply } => self.reply(request, reply),
+                Effect::Reply { .. } | Effect::Event(_) => reports.push(effect),
                 Effect::Confirm(job) => self.own.push_back(Input::Durable(job)),
-                Effect::Event(event) => {
-                    let (at, dates) =
-                        (self.parts.clock.now().as_millis(), self.parts.clock.dates());
-                    let latency = &self.parts.events.placements;
-                    let details =
-                        self.decisions
-                            .details(&self.parts.engine, &event, dates, latency);
-                    let event = views::event(&self.parts.engine, at, &event);
-                    tracing::debug!(kind = %event.kind, "{}", event.message);
-                    self.parts.events.push(event, dates, details);
-                }
                 Effect::Left => self.left = true,
             }
         }
@@ -546,6 +536,25 @@ impl Driver {
         if !leases.is_empty() {
             self.parts.executor.lease(leases);
         }
+        // Describing events takes time, so it follows the starts and frames.
+        for effect in reports {
+            match effect {
+                Effect::Reply { request, reply } => self.reply(request, reply),
+                Effect::Event(event) => self.publish(&event),
+                _ => {}
+            }
+        }
+    }
+
+    fn publish(&mut self, event: &Event) {
+        let (at, dates) = (self.parts.clock.now().as_millis(), self.parts.clock.dates());
+        let latency = &self.parts.events.placements;
+        let details = self
+            .decisions
+            .details(&self.parts.engine, event, dates, latency);
+        let event = views::event(&self.parts.engine, at, event);
+        tracing::debug!(kind = %event.kind, "{}", event.message);
+        self.parts.events.push(event, dates, details);
     }
 
     /// Sends the pending launches to the executor as one message.

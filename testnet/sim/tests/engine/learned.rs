@@ -13,7 +13,9 @@ use starling_sim::sim::{Options, SimSigner, World};
 use starling_sim::truth::Truth;
 use starling_wire::gossip::GossipMessage;
 use starling_wire::observation::{ImportedCell, column_name};
-use starling_wire::{JobSpec, Message, NodeId, Observation, Outcome, Restart, SignedObservation, labels};
+use starling_wire::{
+    JobSpec, Message, NodeId, Observation, Outcome, Restart, SignedObservation, labels,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -182,7 +184,9 @@ fn start_beside_busy_machine(busy_millis: u32, change: impl FnOnce(&mut JobSpec)
     run(&mut world, nodes[0], spec("encode", "n1", 4, 2_000));
     let is_known = |w: &World| speed(w, nodes[0], "encode", "slow").is_some_and(|it| it < 0.1);
     assert!(world.run_until(60 * SECOND, is_known));
-    world.submit(nodes[0], spec("other", "n1", 4, busy_millis)).unwrap();
+    world
+        .submit(nodes[0], spec("other", "n1", 4, busy_millis))
+        .unwrap();
     world.run_for(SECOND);
     let mut anywhere = spec("encode", "n0", 1, 2_000);
     anywhere.constraints.clear();
@@ -190,7 +194,11 @@ fn start_beside_busy_machine(busy_millis: u32, change: impl FnOnce(&mut JobSpec)
     let submitted = world.now();
     let job = world.submit(nodes[0], anywhere).unwrap();
     assert!(world.run_until(60 * SECOND, |w| !starts(w, job).is_empty()));
-    let (_, starts) = world.starts.iter().find(|(task, _)| task.job == job).unwrap();
+    let (_, starts) = world
+        .starts
+        .iter()
+        .find(|(task, _)| task.job == job)
+        .unwrap();
     let (at, node) = starts[0];
     let index = nodes.iter().position(|it| *it == node).unwrap();
     (index, at.since(submitted).as_secs())
@@ -204,7 +212,10 @@ fn a_batch_task_waits_for_a_much_faster_machine() {
 #[test]
 fn a_slow_machine_is_accepted_after_a_quarter_of_the_predicted_run_time() {
     let (machine, waited) = start_beside_busy_machine(600_000, |_| {});
-    assert!(machine == 0 && (8..=10).contains(&waited), "n{machine} after {waited} s");
+    assert!(
+        machine == 0 && (8..=10).contains(&waited),
+        "n{machine} after {waited} s"
+    );
 }
 
 #[test]
