@@ -10,6 +10,7 @@ pub mod launch;
 pub mod links;
 pub mod pressure;
 pub mod readiness;
+mod refusals;
 pub mod scrape;
 pub mod sensors;
 pub mod storage;
