@@ -176,7 +176,7 @@ fn an_overdue_task_is_learned_before_it_exits() {
     assert!(!finished(&world, nodes[0], job.unwrap()));
 }
 
-/// Submits `job` of a class that takes 40 s on n0 and 2 s on n1, while n1 is full for `busy_millis`. Returns the index
+/// Submits a job of a class that takes 40 s on n0 and 2 s on n1, while n1 is full for `busy_millis`. Returns the index
 /// of the machine on which it starts, and the whole seconds until then.
 fn start_beside_busy_machine(busy_millis: u32, change: impl FnOnce(&mut JobSpec)) -> (usize, u64) {
     let (mut world, nodes) = formed(1, 2);

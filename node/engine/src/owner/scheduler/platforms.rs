@@ -25,9 +25,8 @@ pub(super) struct PlatformDelays<'a> {
 
 impl<'a> PlatformDelays<'a> {
     pub(super) fn of(job: &'a Job, queue: &Queue, ctx: &Ctx<'_>) -> Self {
-        let is_batch = !is_service(&job.spec) && !job.spec.sharing.gang;
         // The view does not show whether a host-bound job could run on a faster node.
-        let may_wait = ctx.config.policy.classes && is_batch && !job.is_host_bound();
+        let may_wait = ctx.config.policy.classes && !is_service(&job.spec) && !job.is_host_bound();
         let entry = queue.get(&job.queue_key()).filter(|_| may_wait);
         Self {
             need: need_of(&job.spec),
