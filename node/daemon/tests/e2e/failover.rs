@@ -55,12 +55,16 @@ impl ShrinkingCluster {
         let living = nodes.iter().filter(|node| node.state == NodeState::Alive);
         let capacity: u32 = living.map(|node| node.capacity.cpu_millis).sum();
         let cpu = format!("{}m", capacity * 8 / 10 / 100);
-        let args = ["--count", "100", "--cpu", &cpu, "--", "sleep", "5"];
+        // No task ends before the kill: an owner can die between replicating a result and reporting it.
+        let gate = tempfile::NamedTempFile::new_in(world.root()).unwrap();
+        gate.as_file().lock().unwrap();
+        let wait = ["flock", "--shared", gate.path().to_str().unwrap(), "true"];
+        let args = [&["--count", "100", "--cpu", &cpu, "--"], &wait[..]].concat();
         let ends = Completions::at_each(world, &self.left).await;
         let job = world.submit(acting_owner, &args).await;
         wait_for_replicas(world, acting_owner, &job, self.left.len().min(3)).await;
-        let all_placed = |job: &JobDetail| job.summary.running + job.summary.over() == 100;
-        let seen = world.job_when(acting_owner, &job, all_placed).await;
+        let all_run = |job: &JobDetail| job.summary.running == 100;
+        let seen = world.job_when(acting_owner, &job, all_run).await;
         let owns = |at: &usize| seen.owners.iter().any(|o| o.name == world.member(*at).name);
         let victim = match role {
             Role::ActingOwner => Some(&acting_owner),
@@ -75,6 +79,7 @@ impl ShrinkingCluster {
         };
         assert!(seen.tasks.iter().any(there), "{name} runs none");
         world.fleet.kill(victim, false);
+        gate.as_file().unlock().unwrap();
         self.left.retain(|at| *at != victim);
 
         for at in &self.left {
