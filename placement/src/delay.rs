@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::classes::Speed;
 
 /// A platform is avoided if another is at least this many times faster. A lower ratio overloads the fast nodes.
-const MIN_SPEEDUP: f64 = 6.0;
+const MIN_SPEEDUP: f64 = 4.0;
 /// The delay as a fraction of the predicted run time. It bounds the loss if no faster node becomes free.
 const DELAY_FRACTION: f64 = 0.25;
 /// Maximum delay.
@@ -17,7 +17,11 @@ const MAX_DELAY: Duration = Duration::from_secs(120);
 ///
 /// `fastest` returns the highest relative speed among the nodes that could run the job. It is called only if the
 /// platform is slow.
-#[allow(clippy::cast_precision_loss)]
+#[allow(
+    clippy::cast_possible_truncation,
+    clippy::cast_precision_loss,
+    clippy::cast_sign_loss
+)]
 pub fn platform_delay(here: &Speed, tasks: usize, fastest: impl FnOnce() -> f64) -> Duration {
     let wanted = here.relative * MIN_SPEEDUP;
     let seconds = here
@@ -25,7 +29,8 @@ pub fn platform_delay(here: &Speed, tasks: usize, fastest: impl FnOnce() -> f64)
         .filter(|_| wanted <= 1.0 && wanted <= fastest());
     let seconds =
         (seconds.unwrap_or_default() * DELAY_FRACTION).clamp(0.0, MAX_DELAY.as_secs_f64());
-    Duration::try_from_secs_f64(seconds / tasks.max(1) as f64).unwrap_or_default()
+    // A remainder below the clock's resolution would never elapse.
+    Duration::from_millis((seconds * 1e3 / tasks.max(1) as f64) as u64)
 }
 
 #[cfg(test)]
@@ -47,9 +52,9 @@ mod tests {
         assert_eq!(delay(0.1, Some(200.0), 1, 1.0), 50);
         assert_eq!(delay(0.1, Some(200.0), 10, 1.0), 5);
         assert_eq!(delay(0.1, Some(f64::INFINITY), 1, 1.0), 120);
-        assert_eq!(delay(0.2, Some(200.0), 1, 1.0), 0);
+        assert_eq!(delay(0.3, Some(200.0), 1, 1.0), 0);
         assert_eq!(
-            delay(0.1, Some(200.0), 1, 0.5),
+            delay(0.1, Some(200.0), 1, 0.3),
             0,
             "the best platform is gone"
         );

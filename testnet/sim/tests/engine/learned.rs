@@ -179,6 +179,15 @@ fn an_overdue_task_is_learned_before_it_exits() {
 /// Submits a job of a class that takes 40 s on n0 and 2 s on n1, while n1 is full for `busy_millis`. Returns the index
 /// of the machine on which it starts, and the whole seconds until then.
 fn start_beside_busy_machine(busy_millis: u32, change: impl FnOnce(&mut JobSpec)) -> (usize, u64) {
+    start_after_fault(busy_millis, change, |_, _| {})
+}
+
+/// Like [`start_beside_busy_machine`], with a fault just after the submission.
+fn start_after_fault(
+    busy_millis: u32,
+    change: impl FnOnce(&mut JobSpec),
+    fault: impl FnOnce(&mut World, &[NodeId]),
+) -> (usize, u64) {
     let (mut world, nodes) = formed(1, 2);
     run(&mut world, nodes[0], spec("encode", "n0", 4, 40_000));
     run(&mut world, nodes[0], spec("encode", "n1", 4, 2_000));
@@ -193,6 +202,8 @@ fn start_beside_busy_machine(busy_millis: u32, change: impl FnOnce(&mut JobSpec)
     change(&mut anywhere);
     let submitted = world.now();
     let job = world.submit(nodes[0], anywhere).unwrap();
+    world.run_for(SECOND / 10);
+    fault(&mut world, &nodes);
     assert!(world.run_until(60 * SECOND, |w| !starts(w, job).is_empty()));
     let (_, starts) = world
         .starts
@@ -216,6 +227,39 @@ fn a_slow_machine_is_accepted_after_a_quarter_of_the_predicted_run_time() {
         machine == 0 && (8..=10).contains(&waited),
         "n{machine} after {waited} s"
     );
+}
+
+#[test]
+fn a_task_stops_waiting_for_a_machine_that_drains_or_is_unreachable() {
+    type Fault = fn(&mut World, &[NodeId]);
+    let faults: [Fault; 3] = [
+        |world, nodes| {
+            let (on, deadline) = (true, None);
+            world.command(nodes[1], Command::Drain { on, deadline });
+        },
+        |world, nodes| world.cut(&nodes[..1], &nodes[1..]),
+        |world, nodes| world.kill(nodes[1], true),
+    ];
+    for (case, fault) in faults.into_iter().enumerate() {
+        let (machine, waited) = start_after_fault(600_000, |_| {}, fault);
+        assert!(
+            machine == 0 && waited < 8,
+            "case {case}: n{machine} after {waited} s"
+        );
+    }
+}
+
+#[test]
+fn the_wait_for_a_faster_machine_stays_bounded_when_the_owner_restarts() {
+    let (machine, waited) = start_after_fault(
+        600_000,
+        |_| {},
+        |world, nodes| {
+            world.kill(nodes[0], false);
+            world.boot(nodes[0]);
+        },
+    );
+    assert!(machine == 0 && waited < 15, "n{machine} after {waited} s");
 }
 
 #[test]
