@@ -33,7 +33,7 @@ pub const MAX_TASKS: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Phase {
-    /// Accepted, and starting or running.
+    /// Running. Hosts before 0.4.0 also report it for a task that is still starting.
     #[serde(rename = "r")]
     Running,
     /// Accepted, and waiting for its launch, or until a majority of its job's owners leases it to this node.

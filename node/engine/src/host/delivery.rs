@@ -12,6 +12,8 @@ pub(super) struct Delivery {
     found: bool,
     /// When an owner last audited the placement.
     audited: Time,
+    /// Whether the host restarted the placement by itself, after a power cut.
+    is_restart: bool,
 }
 
 impl Delivery {
@@ -21,7 +23,16 @@ impl Delivery {
             resending: false,
             found: false,
             audited: now,
+            is_restart: false,
         }
+    }
+
+    pub(super) const fn mark_restart(&mut self) {
+        self.is_restart = true;
+    }
+
+    pub(super) const fn is_restart(&self) -> bool {
+        self.is_restart
     }
 
     pub(super) const fn is_acknowledged(&self) -> bool {

@@ -262,6 +262,7 @@ impl Placements {
             "cannot restart {task}: it has not finished"
         );
         (held.stage, held.since, held.ended) = (stage, now, None);
+        held.delivery.mark_restart();
         let held = held.clone();
         self.count(&held);
     }

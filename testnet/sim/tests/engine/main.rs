@@ -33,6 +33,7 @@ mod seeds;
 mod sharing;
 mod signed_jobs;
 mod sites;
+mod slow_starts;
 mod slowdown_limits;
 mod survival;
 mod targets;

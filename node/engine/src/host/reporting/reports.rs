@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use starling_placement::Resources;
 use starling_wire::jobs::{JobMessage, MAX_TASKS, Phase, Report};
-use starling_wire::{Epoch, Load, NodeId, Outcome, TaskId, Time};
+use starling_wire::{Epoch, Health, Load, NodeId, Outcome, TaskId, Time};
 
 use super::routing::is_reachable;
 use crate::audit::{checksum, stride};
@@ -67,10 +67,9 @@ impl Host {
             let Some(held) = self.held.get_mut(&task) else {
                 continue;
             };
-            if *held.stage() == Stage::Stopping {
-                // Its end will be reported soon.
+            let Some(report) = report(task, held, ctx.now) else {
                 continue;
-            }
+            };
             let heir = self.reporting.is_orphaned(task.job);
             let same = batch_owner == Some(owner) && batch_orphaned == heir;
             if !same || batch.len() == MAX_TASKS {
@@ -81,7 +80,7 @@ impl Host {
             if held.delivery.needs_found_notice() {
                 ctx.send(owner, JobMessage::Found(vec![(task, held.epoch)]));
             }
-            batch.push(report(task, held, ctx.now));
+            batch.push(report);
             let again = ctx.now + ctx.config.resend;
             self.reporting
                 .schedule_resend(task, &mut held.delivery, again);
@@ -287,7 +286,9 @@ impl Host {
     }
 }
 
-fn report(task: TaskId, held: &Allocation, now: Time) -> Report {
+/// The report of an allocation. One that starts or stops has none, because no phase describes it. The owner keeps its
+/// own state until the process runs or has ended, however long that takes.
+fn report(task: TaskId, held: &Allocation, now: Time) -> Option<Report> {
     let phase = match held.stage() {
         Stage::Ended(outcome) => {
             let ran = held.ended.unwrap_or(held.since).since(held.since);
@@ -298,23 +299,26 @@ fn report(task: TaskId, held: &Allocation, now: Time) -> Report {
             }
         }
         Stage::Leasing => Phase::Waiting,
-        _ => Phase::Running,
+        Stage::Running => Phase::Running,
+        // The owner still counts the interrupted run, so silence would leave the task ready.
+        Stage::Starting if held.delivery.is_restart() => Phase::Running,
+        Stage::Starting | Stage::Stopping => return None,
     };
-    let age = if *held.stage() == Stage::Running {
-        now.since(held.since)
-    } else {
-        Duration::ZERO
+    let (age, health, ready) = match held.stage() {
+        Stage::Running => (now.since(held.since), held.health, held.ready),
+        Stage::Starting => (Duration::ZERO, Some(Health::Starting), Some(false)),
+        _ => (Duration::ZERO, None, None),
     };
-    Report {
+    Some(Report {
         task,
         epoch: held.epoch,
         phase,
         age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
         token: held.token,
         progress: held.work.as_ref().and_then(Work::reported),
-        health: held.health.filter(|_| *held.stage() == Stage::Running),
-        ready: held.ready.filter(|_| *held.stage() == Stage::Running),
+        health,
+        ready,
         slowed: held.watched.map(|watched| watched.reported(now)),
         noted: held.delivery.is_acknowledged(),
-    }
+    })
 }
