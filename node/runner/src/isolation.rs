@@ -78,8 +78,8 @@ impl Isolation {
     }
 }
 
-/// Whether this process has the privilege to restrict the device files of process tasks.
-pub fn can_restrict_devices() -> bool {
+/// Whether this process has the privilege to mount, which restricted devices and pinned subpaths need.
+pub fn can_mount() -> bool {
     capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN))
 }
 
@@ -166,7 +166,7 @@ fn bind(source: &Path, target: &Path) -> io::Result<()> {
 }
 
 /// Whether another process is in a different mount namespace.
-pub(crate) fn has_other_mounts(pid: u32) -> bool {
+pub fn has_other_mounts(pid: u32) -> bool {
     let of = |process: &str| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
     of(&pid.to_string()).is_some_and(|other| Some(other) != of("self"))
 }

@@ -36,6 +36,7 @@ mod sandbox;
 mod secrets;
 mod sidecar;
 mod sockets;
+mod subpaths;
 mod transfer;
 mod volumes;
 mod watch;
@@ -82,7 +83,7 @@ pub use volumes::VOLUME_ROOT;
 /// Capacity of the event channel. Workers wait when it is full.
 const EVENT_CAPACITY: usize = 4096;
 /// Maximum number of containers created concurrently.
-const MAX_CONCURRENT_STARTS: usize = 16;
+const MAX_CONCURRENT_STARTS: u32 = 16;
 /// Maximum number of concurrent image fetches.
 const MAX_CONCURRENT_PULLS: usize = 4;
 /// Minimum free disk space of the runtime, in bytes, for the node to accept containers.
@@ -187,6 +188,7 @@ impl Containers {
         logs: &ExecConfig,
     ) -> Result<(Self, Vec<Allocation>, mpsc::Receiver<ExecEvent>), ExecError> {
         let (events, receiver) = mpsc::channel(EVENT_CAPACITY);
+        subpaths::remove_stale_pins(&logs.dir);
         let shared = Arc::new(Shared {
             notes: Notes::open(&logs.dir)?,
             node: config.node,
@@ -204,7 +206,7 @@ impl Containers {
             progress: Notify::new(),
             networks: tokio::sync::Mutex::default(),
             volumes: Arc::default(),
-            starts: Semaphore::new(MAX_CONCURRENT_STARTS),
+            starts: Semaphore::new(MAX_CONCURRENT_STARTS as usize),
             pulls: Semaphore::new(MAX_CONCURRENT_PULLS),
             docker_config: config.docker_config,
             fetches: Fetches::default(),

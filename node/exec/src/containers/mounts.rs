@@ -1,5 +1,5 @@
-//! `subpath` and `fs_group`. The daemon applies both to the volume's directory, because runtimes have no equivalent
-//! before Docker 26. Containers control the content of a volume, so no symbolic link in it is ever followed.
+//! Access to the directory of a volume, and `fs_group`, for which runtimes have no equivalent.
+//! Containers control the content of a volume, so no symbolic link in it is ever followed.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -8,10 +8,10 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, chownat, mkdirat, openat};
+use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, chownat, openat};
 use rustix::io::Errno;
 use starling_runner::launch::Launch;
-use starling_wire::{Container, Volume};
+use starling_wire::Volume;
 use tokio::task::spawn_blocking;
 
 use super::client::{RuntimeClient, StartError};
@@ -41,6 +41,7 @@ pub(super) fn held_by_sandbox(task: &Launch) -> Vec<Volume> {
     let mount = |name: &String| Volume {
         source: name.clone(),
         target: format!("/starling-volumes/{name}"),
+        read_only: true,
         ..Volume::default()
     };
     names.into_iter().map(mount).collect()
@@ -70,37 +71,8 @@ pub(super) async fn apply_fs_group(
     Ok(())
 }
 
-/// Replaces each mount that has a `subpath` by a bind mount of that path, which is created if it is missing.
-pub(super) async fn resolve_subpaths(
-    client: &RuntimeClient,
-    container: &mut Container,
-) -> Result<(), StartError> {
-    for volume in container
-        .volumes
-        .iter_mut()
-        .filter(|it| !it.subpath.is_empty())
-    {
-        let subpath = std::mem::take(&mut volume.subpath);
-        let what = format!("cannot mount subpath {subpath} at {}: ", volume.target);
-        let root = match volume.is_named() {
-            true => directory_of(client, &volume.source, &what).await?.0,
-            false => PathBuf::from(&volume.source),
-        };
-        volume.source = root.join(&subpath).to_string_lossy().into_owned();
-        let creates_root = std::mem::take(&mut volume.create);
-        let prepare = move || {
-            if creates_root {
-                fs::create_dir_all(&root)?;
-            }
-            create_beneath(&root, &subpath)
-        };
-        blocking(&what, prepare).await?;
-    }
-    Ok(())
-}
-
 /// The directory of a volume, and whether it is an ordinary directory of the runtime.
-async fn directory_of(
+pub(super) async fn directory_of(
     client: &RuntimeClient,
     name: &str,
     what: &str,
@@ -111,10 +83,10 @@ async fn directory_of(
     Ok((volume.mountpoint.into(), is_plain))
 }
 
-async fn blocking(
+pub(super) async fn blocking<T: Send + 'static>(
     what: &str,
-    action: impl FnOnce() -> io::Result<()> + Send + 'static,
-) -> Result<(), StartError> {
+    action: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, StartError> {
     let result = spawn_blocking(action).await.map_err(io::Error::other);
     result.and_then(|result| result).map_err(|error| {
         let remedy = match error.kind() {
@@ -126,37 +98,17 @@ async fn blocking(
 }
 
 /// Opens an entry of any type without following a link or reading it.
-fn open(dir: impl rustix::fd::AsFd, name: impl rustix::path::Arg) -> Result<File, Errno> {
+pub(super) fn open(
+    dir: impl rustix::fd::AsFd,
+    name: impl rustix::path::Arg,
+) -> Result<File, Errno> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     openat(dir, name, flags, Mode::empty()).map(|fd: OwnedFd| File::from(fd))
 }
 
 /// A path that names exactly the opened entry.
-fn path_of(entry: &File) -> PathBuf {
+pub(super) fn path_of(entry: &File) -> PathBuf {
     format!("/proc/self/fd/{}", entry.as_raw_fd()).into()
-}
-
-/// Checks that `subpath` contains no symbolic link, and creates missing directories with the permissions of `root`.
-fn create_beneath(root: &Path, subpath: &str) -> io::Result<()> {
-    let mut dir = open(CWD, root.canonicalize()?)?;
-    let permissions = dir.metadata()?.permissions();
-    for name in subpath.split('/') {
-        let is_new = matches!(open(&dir, name), Err(Errno::NOENT))
-            && match mkdirat(&dir, name, Mode::RWXU) {
-                Err(Errno::EXIST) => false,
-                created => created.map(|()| true)?,
-            };
-        dir = open(&dir, name)?;
-        if dir.metadata()?.is_symlink() {
-            return Err(io::Error::other(format!(
-                "`{name}` is a symbolic link; mount its target instead"
-            )));
-        }
-        if is_new {
-            fs::set_permissions(path_of(&dir), permissions.clone())?;
-        }
-    }
-    Ok(())
 }
 
 /// Gives a file or a directory tree to a group, which may then read it and, if `is_writable`, change it. New entries
@@ -212,24 +164,6 @@ mod tests {
 
     fn mode(path: &Path) -> u32 {
         fs::metadata(path).unwrap().mode() & 0o7777
-    }
-
-    #[test]
-    fn a_subpath_is_created_inside_the_volume_only() {
-        let (volume, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let root = volume.path();
-        fs::set_permissions(root, Permissions::from_mode(0o2775)).unwrap();
-        create_beneath(root, "a/b").unwrap();
-        assert_eq!(mode(&root.join("a/b")), 0o2775);
-        fs::write(root.join("a/file"), "x").unwrap();
-        create_beneath(root, "a/file").unwrap();
-        assert!(create_beneath(root, "a/file/below").is_err());
-        symlink(outside.path(), root.join("a/link")).unwrap();
-        for subpath in ["a/link", "a/link/new"] {
-            let error = create_beneath(root, subpath).unwrap_err();
-            assert!(error.to_string().contains("symbolic link"), "{error}");
-        }
-        assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
     }
 
     #[test]

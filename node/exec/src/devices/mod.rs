@@ -8,7 +8,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use starling_runner::isolation::can_restrict_devices;
+use starling_runner::isolation::can_mount;
 use starling_runner::{Launch, items};
 use starling_wire::{Container, DeviceRequest};
 
@@ -119,7 +119,7 @@ impl Devices {
         }
         detected.retain(|card| !items.iter().any(|item| item.files == card.files));
         items.extend(detected);
-        let can_restrict = can_restrict_devices();
+        let can_restrict = can_mount();
         if !can_restrict
             && items
                 .iter()

@@ -23,6 +23,7 @@ pub(crate) mod runtime;
 mod secrets;
 mod settings;
 mod stacks;
+mod subpaths;
 mod surviving;
 mod updates;
 mod volume_copies;

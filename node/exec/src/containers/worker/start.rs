@@ -16,8 +16,8 @@ use crate::containers::image::Image;
 use crate::containers::notes::Note;
 use crate::containers::output::Output;
 use crate::containers::{
-    Shared, Sockets, anonymous, create, exits, image, labels, mounts, networks, remove, resolvers,
-    sandbox, secrets,
+    MAX_CONCURRENT_STARTS, Shared, Sockets, anonymous, create, exits, image, labels, networks,
+    remove, resolvers, sandbox, secrets, subpaths,
 };
 
 /// How long a start waits for a runtime that has not responded since the daemon started. It may be starting too.
@@ -94,11 +94,15 @@ impl Worker {
         image: &Image<'_>,
     ) -> Result<(), StartError> {
         let shared = Arc::clone(&self.shared);
-        let _permit = shared.starts.acquire().await;
+        let permits = match subpaths::must_start_alone(container) {
+            true => MAX_CONCURRENT_STARTS,
+            false => 1,
+        };
+        let _permits = shared.starts.acquire_many(permits).await;
         let container = &mut container.clone();
         container.image.clone_from(&image.reference);
         anonymous::mount(&shared, self.key, container, &image.volumes)?;
-        mounts::resolve_subpaths(client, container).await?;
+        let _pins = subpaths::resolve(client, shared.home.as_ref(), &self.name, container).await?;
         let container = &resolvers::ensure(&shared, client, container).await?;
         let launch = &*secrets::resolve(launch).map_err(StartError::Refused)?;
         let (mut body, unsupported) = create::body(launch, container, shared.origin(), client.can);
