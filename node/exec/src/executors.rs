@@ -94,7 +94,6 @@ impl Executors {
         qemu: &Qemu,
     ) -> Result<(Self, Vec<Allocation>, ExecEvents), ExecError> {
         config.keeps_logs = true;
-        let inside = Inside::new(&config);
         let freezer = Freezer::open(&config);
         let probe_cache = config.dir.with_file_name("qemu");
         let (opened, qemu, found) = tokio::join!(
@@ -103,6 +102,7 @@ impl Executors {
             Containers::open(containers, &config)
         );
         let (processes, mut held, process_events) = opened?;
+        let inside = Inside::new(&config, processes.clone());
         let keys = held.iter().map(|held| (held.task, held.epoch)).collect();
         let groups = Arc::new(ProcessGroups::open(&config, &keys));
         for held in &mut held {
@@ -280,7 +280,7 @@ impl Executors {
         }
         let pid = self.processes.task_pids().of(key);
         let pid = pid.ok_or(CommandError::NotRunning)?;
-        Ok(self.inside.run(pid, command).await?)
+        Ok(self.inside.run(key, pid, command).await?)
     }
 
     /// Runs an interactive command inside a process task or container. Returns its exit code.
@@ -295,7 +295,7 @@ impl Executors {
         }
         let pid = self.processes.task_pids().of(key);
         let pid = pid.ok_or(CommandError::NotRunning)?;
-        Ok(self.inside.run_dialogue(pid, dialogue).await?)
+        Ok(self.inside.run_dialogue(key, pid, dialogue).await?)
     }
 
     /// An address at which a container's own ports are reached from here, if it has one.

@@ -17,6 +17,7 @@ use std::process::Command;
 use rustix::process::{Gid, Signal, Uid, getppid, set_parent_process_death_signal};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
+use crate::context::{self, UserIds};
 use crate::isolation;
 use crate::runner::reason;
 use crate::vms::{End, Machine, supervise};
@@ -54,7 +55,7 @@ pub(crate) struct Plan {
     /// The PID of the parent whose death kills this process.
     pub(crate) leash: Option<u32>,
     /// The user, primary group and supplementary groups to switch to.
-    pub(crate) user: Option<(u32, u32, Vec<u32>)>,
+    pub(crate) user: Option<UserIds>,
     /// Whether to supervise the virtual machine described in the environment, instead of executing the program.
     pub(crate) supervise: bool,
     /// The program's file.
@@ -234,6 +235,7 @@ pub(crate) fn become_program(plan: &Plan) -> String {
     if let Some((name, rest)) = plan.arguments.split_first() {
         command.arg0(name).args(rest);
     }
+    context::pass_to_program(&mut command);
     let error = command.exec();
     reason(&error, &plan.program, Path::new("."))
 }

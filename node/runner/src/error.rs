@@ -71,6 +71,9 @@ pub enum InsideError {
     /// The first process of the task has exited.
     #[error("the task's process has exited")]
     ProcessGone(#[source] io::Error),
+    /// The runner did not reply with the task's environment.
+    #[error("the node's runner does not respond; try again")]
+    NoRunner,
     /// The command names no program.
     #[error("the command is empty")]
     EmptyCommand,

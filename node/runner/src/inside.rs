@@ -1,10 +1,9 @@
 //! Runs commands inside a process task: in its directory, with its environment, as its user and within its limits. For
 //! containers, the container runtime does this.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
@@ -15,11 +14,12 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 
 use crate::cgroup::Hierarchies;
-use crate::client::ExecConfig;
+use crate::client::{ExecConfig, Processes};
+use crate::context::{TaskContext, UserIds};
 use crate::enter::{INSIDE, Plan};
 use crate::error::InsideError;
 use crate::isolation;
-use crate::runner::resolve;
+use crate::runner::{Key, resolve};
 use crate::terminal::{Size, Terminal};
 
 /// Maximum size of an output chunk, in bytes.
@@ -64,20 +64,23 @@ pub enum CommandOutput {
 pub struct Inside {
     exe: PathBuf,
     enter_args: Vec<OsString>,
+    processes: Processes,
 }
 
 impl Inside {
-    pub fn new(config: &ExecConfig) -> Self {
+    pub fn new(config: &ExecConfig, processes: Processes) -> Self {
         Self {
             exe: config.exe.clone(),
             enter_args: config.enter_args.clone(),
+            processes,
         }
     }
 
     /// Runs a command in the context of a task's main process, without input or output. Fails unless it exits with 0.
     /// Dropping the future kills the command.
-    pub async fn run(&self, pid: u32, command: &[String]) -> Result<(), InsideError> {
-        let mut command = self.command(pid, command)?;
+    pub async fn run(&self, key: Key, pid: u32, command: &[String]) -> Result<(), InsideError> {
+        let context = self.processes.context(key, pid).await?;
+        let mut command = self.command(pid, &context, command)?;
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -93,8 +96,17 @@ impl Inside {
 
     /// Runs an interactive command in the context of a task's main process. Returns its exit code as a shell would show
     /// it.
-    pub async fn run_dialogue(&self, pid: u32, dialogue: Dialogue) -> Result<i32, InsideError> {
-        let mut command = self.command(pid, &dialogue.command)?;
+    pub async fn run_dialogue(
+        &self,
+        key: Key,
+        pid: u32,
+        dialogue: Dialogue,
+    ) -> Result<i32, InsideError> {
+        let mut context = self.processes.context(key, pid).await?;
+        if dialogue.terminal.is_some() && context.get("TERM").is_none() {
+            context.set("TERM", "xterm-256color");
+        }
+        let mut command = self.command(pid, &context, &dialogue.command)?;
         command.kill_on_drop(true);
         let Dialogue {
             terminal,
@@ -138,9 +150,6 @@ impl Inside {
         };
         let (terminal, [stdin, stdout, stderr]) = Terminal::open(size).map_err(InsideError::Io)?;
         command.stdin(stdin).stdout(stdout).stderr(stderr);
-        if command.as_std().get_envs().all(|(name, _)| name != "TERM") {
-            command.env("TERM", "xterm-256color");
-        }
         let mut child = command.spawn().map_err(InsideError::Io)?;
         let Terminal {
             shown,
@@ -172,15 +181,17 @@ impl Inside {
         }
     }
 
-    fn command(&self, pid: u32, command: &[String]) -> Result<Command, InsideError> {
+    fn command(
+        &self,
+        pid: u32,
+        context: &TaskContext,
+        command: &[String],
+    ) -> Result<Command, InsideError> {
         let gone = InsideError::ProcessGone;
         let (name, arguments) = command.split_first().ok_or(InsideError::EmptyCommand)?;
         let dir = fs::read_link(format!("/proc/{pid}/cwd")).map_err(gone)?;
-        let environment = fs::read(format!("/proc/{pid}/environ")).map_err(gone)?;
-        let environment = variables(&environment);
-        let path = environment.iter().find(|(key, _)| *key == "PATH");
-        let path = path.map_or_else(OsString::new, |(_, path)| (*path).to_owned());
-        let program = resolve(name, &path, &dir).map_err(|reason| InsideError::Program {
+        let path = context.get("PATH").unwrap_or_default();
+        let program = resolve(name, path, &dir).map_err(|reason| InsideError::Program {
             name: name.clone(),
             reason,
         })?;
@@ -196,7 +207,12 @@ impl Inside {
             is_best_effort: isolation::is_best_effort(pid),
             mounts_of: (is_root && isolation::has_other_mounts(pid)).then_some(pid),
             leash: Some(std::process::id()),
-            user: user(&status).filter(|_| is_root),
+            // A task that started as root may have changed its user itself.
+            user: context
+                .user
+                .clone()
+                .or_else(|| user(&status))
+                .filter(|_| is_root),
             program,
             arguments: [name]
                 .into_iter()
@@ -211,8 +227,8 @@ impl Inside {
             .arg(INSIDE)
             .args(plan.to_args())
             .env_clear()
-            .envs(environment)
             .current_dir(dir);
+        context.pass_to_step(command.as_std_mut());
         Ok(command)
     }
 }
@@ -264,20 +280,8 @@ fn exit_code(status: ExitStatus) -> i32 {
     status.code().unwrap_or_else(signalled)
 }
 
-fn variables(environment: &[u8]) -> Vec<(&OsStr, &OsStr)> {
-    let all = environment.split(|byte| *byte == 0);
-    let pairs = all.filter_map(|pair| {
-        let at = pair.iter().position(|byte| *byte == b'=')?;
-        Some((
-            OsStr::from_bytes(&pair[..at]),
-            OsStr::from_bytes(&pair[at + 1..]),
-        ))
-    });
-    pairs.filter(|(key, _)| !key.is_empty()).collect()
-}
-
 /// Parses the user, primary group and supplementary groups from `/proc/PID/status`.
-fn user(status: &str) -> Option<(u32, u32, Vec<u32>)> {
+fn user(status: &str) -> Option<UserIds> {
     let numbers = |key: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(key))?;
         let numbers = line.split_whitespace().map(str::parse);
@@ -306,16 +310,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn user_and_environment_are_parsed_from_proc() {
+    fn the_user_is_parsed_from_proc() {
         let status = "Name:\tsh\nUid:\t0\t1000\t1000\t1000\nGid:\t7\t8\t8\t8\nGroups:\t8 27 \n";
         assert_eq!(user(status), Some((1000, 8, vec![8, 27])));
         assert_eq!(user("Uid:\t0\n"), None);
-        let found = variables(b"A=b\0PATH=/bin:/x\0=odd\0broken\0C=\0");
-        let found: Vec<_> = found
-            .iter()
-            .map(|(key, value)| (key.to_str(), value.to_str()))
-            .collect();
-        let expected = [("A", "b"), ("PATH", "/bin:/x"), ("C", "")];
-        assert_eq!(found, expected.map(|(key, value)| (Some(key), Some(value))));
     }
 }

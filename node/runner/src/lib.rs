@@ -11,6 +11,7 @@ pub mod cgroup;
 pub mod client;
 #[doc(hidden)]
 pub mod clock;
+mod context;
 mod enter;
 mod error;
 #[doc(hidden)]

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use starling_wire::jobs::Progress;
 use starling_wire::{Epoch, Outcome, TaskId};
 
+use crate::context::TaskContext;
 use crate::launch::{Allocation, Launch, TaskLimits};
 
 /// The protocol version.
@@ -40,6 +41,8 @@ pub(crate) enum Request {
     Shutdown(u64),
     /// Change a task's weight and limits. Sent only to a runner that has sent [`Event::CanResize`].
     Resize(TaskId, Epoch, TaskLimits),
+    /// Reply with a task's context. Sent only to a runner that has sent [`Event::HasContexts`].
+    Context(TaskId, Epoch),
 }
 
 /// The runner's part of the daemon's configuration.
@@ -62,6 +65,8 @@ pub(crate) struct Settings {
     pub(crate) clean_environment: bool,
     /// Whether the daemon can decode [`Event::CanResize`].
     pub(crate) knows_resizing: bool,
+    /// Whether the daemon can decode [`Event::HasContexts`].
+    pub(crate) knows_contexts: bool,
 }
 
 impl Default for Settings {
@@ -75,6 +80,7 @@ impl Default for Settings {
             daemon_keeps_logs: false,
             clean_environment: false,
             knows_resizing: false,
+            knows_contexts: false,
         }
     }
 }
@@ -97,6 +103,10 @@ pub(crate) enum Event {
     Warning(String),
     /// The runner can decode [`Request::Resize`]. Precedes [`Event::Ready`], if the hello asked for it.
     CanResize,
+    /// The runner can decode [`Request::Context`]. Precedes [`Event::Ready`], if the hello asked for it.
+    HasContexts,
+    /// The reply to [`Request::Context`]: `None` unless the task is running.
+    Context(TaskId, Epoch, Option<TaskContext>),
 }
 
 /// Why a frame is invalid.

@@ -157,3 +157,51 @@ async fn a_command_runs_in_a_container() {
     world.over(0, &id).await;
     runtime.end(world).await;
 }
+
+#[tokio::test]
+async fn a_command_gets_the_environment_that_the_program_has_discarded() {
+    let mut world = World::of(1).await;
+    let program = ["env", "-i", "/bin/sh", "-c", "echo up; exec sleep 1000"];
+    let job = [&["--env", "COLOUR=blue", "--"], &program[..]].concat();
+    let id = world.submit(0, &job).await;
+    until("the program runs", SOON, async || {
+        let logs = world.cli(0, &["logs", &id]).await;
+        logs.out.contains("up").then_some(()).ok_or(logs.err)
+    })
+    .await;
+    for _ in 0..2 {
+        let echo = ["exec", &id, "--", "sh", "-c", "echo $COLOUR"];
+        assert_eq!(world.cli(0, &echo).await.ok(), "blue\n");
+        world.fleet.hang_up(0).await.unwrap();
+        world.boot(0).await;
+        world.job_when(0, &id, |job| job.summary.running == 1).await;
+    }
+    world.end().await;
+}
+
+#[tokio::test]
+async fn loader_variables_reach_the_program_but_not_the_enter_step() {
+    let world = World::of(1).await;
+    // The loader of each program that gets the variable complains once. A best-effort task has an `enter` step.
+    let flags = [
+        "--env",
+        "LD_PRELOAD=/no/such/library",
+        "--priority",
+        "best-effort",
+    ];
+    let complaints = |text: &str| text.matches("/no/such/library").count();
+    let run = [&["run", "--wait"], &flags[..], &["--", "env"]].concat();
+    let id = world
+        .submit(0, &[&flags[..], &["--", "sleep", "1000"]].concat())
+        .await;
+    world.job_when(0, &id, |job| job.summary.running == 1).await;
+    for command in [&run[..], &["exec", &id, "--", "env"]] {
+        let output = world.cli(0, command).await;
+        assert_eq!(
+            (complaints(&output.err), complaints(&output.out)),
+            (1, 1),
+            "{output:?}"
+        );
+    }
+    world.end().await;
+}

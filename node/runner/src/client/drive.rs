@@ -81,7 +81,7 @@ async fn serve(shared: &Shared, link: &mut Link, events: &Sender<ExecEvent>) -> 
             let news: Vec<ExecEvent> = {
                 let mut state = shared.state();
                 list.drain(..)
-                    .filter_map(|event| state.tracker.apply(event))
+                    .filter_map(|event| state.apply(event))
                     .collect()
             };
             for event in news {

@@ -41,6 +41,7 @@ pub(super) struct Link {
     pub(super) allocations: Vec<Allocation>,
     pub(super) pid: u32,
     pub(super) can_resize: bool,
+    pub(super) has_contexts: bool,
 }
 
 /// Connects to the directory's runner, starting one if none responds.
@@ -88,7 +89,7 @@ pub(super) async fn open(config: &ExecConfig) -> Result<Link, ExecError> {
 /// a daemon is connected.
 pub(super) async fn open_current(config: &ExecConfig) -> Result<Link, ExecError> {
     let link = open(config).await?;
-    let is_idle = !link.can_resize && link.allocations.is_empty();
+    let is_idle = !link.has_contexts && link.allocations.is_empty();
     if !is_idle || !cgroup::is_replaceable(&runner::tag(&config.dir), &config.exe, link.pid) {
         return Ok(link);
     }
@@ -122,7 +123,7 @@ async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, Exec
     let mut reader = FrameReader::default();
     let mut allocations = Vec::new();
     let mut early = Vec::new();
-    let (mut ready, mut can_resize) = (None, false);
+    let (mut ready, mut can_resize, mut has_contexts) = (None, false, false);
     while ready.is_none() {
         if socket.read_buf(reader.buffer()).await.map_err(broken)? == 0 {
             return Err(ExecError::Protocol(
@@ -137,6 +138,7 @@ async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, Exec
                     Event::Held(some) => allocations.extend(some),
                     Event::Ready(pid) => ready = Some(pid),
                     Event::CanResize => can_resize = true,
+                    Event::HasContexts => has_contexts = true,
                     other => early.push(other),
                 }
             }
@@ -150,6 +152,7 @@ async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, Exec
         allocations,
         pid,
         can_resize,
+        has_contexts,
     })
 }
 

@@ -7,7 +7,9 @@ mod frames;
 mod link;
 mod tracker;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,10 +20,12 @@ use starling_wire::{Epoch, Outcome, TaskId};
 use tokio::net::UnixStream;
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::ExecError;
+use crate::context::TaskContext;
+use crate::error::{ExecError, InsideError};
 use crate::executor::Executor;
 use crate::launch::{Allocation, ExecEvent, Launch, TaskLimits};
-use crate::protocol::{Request, Settings, push_frame, should_retry};
+use crate::protocol::{Event, Request, Settings, push_frame, should_retry};
+use crate::runner::Key;
 use crate::task_pids::TaskPids;
 use tracker::TaskTracker;
 
@@ -29,6 +33,8 @@ use tracker::TaskTracker;
 const EVENT_CAPACITY: usize = 4096;
 /// Time beyond the deadline that a shutdown waits for the runner to exit.
 const RUNNER_EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for the runner to reply with a task's context.
+const CONTEXT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Configuration of the process executor.
 #[derive(Clone, Debug)]
@@ -86,6 +92,7 @@ impl ExecConfig {
             daemon_keeps_logs: self.keeps_logs,
             clean_environment: self.clean_environment,
             knows_resizing: true,
+            knows_contexts: true,
         }
     }
 }
@@ -171,6 +178,21 @@ impl Processes {
         let mut state = self.handle.shared.state();
         let request = state.tracker.resize((task, epoch), limits);
         state.send(request.into_iter().collect(), &self.handle.shared.wake);
+    }
+
+    /// The context of a running task, whose main process is `pid`.
+    pub(crate) async fn context(&self, key: Key, pid: u32) -> Result<TaskContext, InsideError> {
+        let shared = &self.handle.shared;
+        if !shared.state().has_contexts {
+            return TaskContext::of_process(pid).map_err(InsideError::ProcessGone);
+        }
+        let reply = shared.state().request_context(key, &shared.wake);
+        let mut reply = reply.ok_or(InsideError::NoRunner)?;
+        let Ok(Ok(())) = tokio::time::timeout(CONTEXT_TIMEOUT, reply.changed()).await else {
+            return Err(InsideError::NoRunner);
+        };
+        let context = reply.borrow().clone();
+        context.ok_or_else(|| InsideError::ProcessGone(io::ErrorKind::NotFound.into()))
     }
 
     /// The runner's directory, for [`crate::logs`].
@@ -268,6 +290,7 @@ impl Shared {
         let (events, requests) = state.tracker.reconcile(&link.allocations);
         state.socket = Some(Arc::clone(&link.socket));
         state.can_resize = link.can_resize;
+        state.has_contexts = link.has_contexts;
         self.pid.set(link.pid);
         state.send(requests, &self.wake);
         state.send_shutdown(&self.wake);
@@ -277,6 +300,7 @@ impl Shared {
     fn detach(&self) {
         let mut state = self.state();
         (state.socket, state.out, state.sent) = (None, Vec::new(), 0);
+        state.context_requests.clear();
         self.pid.set(0);
     }
 }
@@ -289,9 +313,36 @@ struct State {
     sent: usize,
     leaving: Option<Duration>,
     can_resize: bool,
+    has_contexts: bool,
+    /// The unanswered requests, at most one for each task.
+    context_requests: BTreeMap<Key, watch::Sender<Option<TaskContext>>>,
 }
 
 impl State {
+    /// Returns the channel of the reply, or `None` without a connection.
+    fn request_context(
+        &mut self,
+        key: Key,
+        wake: &Notify,
+    ) -> Option<watch::Receiver<Option<TaskContext>>> {
+        self.socket.as_ref()?;
+        if !self.context_requests.contains_key(&key) {
+            self.send(vec![Request::Context(key.0, key.1)], wake);
+        }
+        Some(self.context_requests.entry(key).or_default().subscribe())
+    }
+
+    /// Applies an event from the runner, and returns it if the daemon needs it.
+    fn apply(&mut self, event: Event) -> Option<ExecEvent> {
+        let Event::Context(task, epoch, context) = event else {
+            return self.tracker.apply(event);
+        };
+        self.context_requests
+            .remove(&(task, epoch))?
+            .send_replace(context);
+        None
+    }
+
     /// Writes requests to the socket. Without a connection they are dropped, and rebuilt from the tracker on reconnect.
     fn send(&mut self, mut requests: Vec<Request>, wake: &Notify) {
         if self.socket.is_none() {
@@ -326,7 +377,7 @@ impl State {
         while self.sent < self.out.len() {
             match socket.try_write(&self.out[self.sent..]) {
                 Ok(count) => self.sent += count,
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if should_retry(&error) => return false,
                 // The connection task sees the same error when it reads.
                 Err(_) => break,

@@ -157,7 +157,11 @@ impl TaskTracker {
                 })
             }
             Event::Warning(text) => Some(ExecEvent::Warning(text)),
-            Event::Held(_) | Event::Ready(_) | Event::CanResize => None,
+            Event::Held(_)
+            | Event::Ready(_)
+            | Event::CanResize
+            | Event::HasContexts
+            | Event::Context(..) => None,
         }
     }
 

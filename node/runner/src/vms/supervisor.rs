@@ -317,7 +317,7 @@ impl StderrTail {
 
 /// The cloud-init instance ID of this placement.
 fn instance() -> String {
-    let variable = |name| std::env::var(name).unwrap_or_default();
+    let variable = |name| crate::context::task_variable(name).unwrap_or_default();
     format!(
         "{}-{}",
         variable("STARLING_TASK"),

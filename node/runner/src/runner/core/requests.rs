@@ -48,6 +48,7 @@ impl Runner {
             }
             Request::Token(task, epoch, token) => self.fence((task, epoch), token),
             Request::Resize(task, epoch, limits) => self.resize(now, (task, epoch), limits),
+            Request::Context(task, epoch) => self.send_context((task, epoch)),
             Request::Acknowledge(keys) => keys.into_iter().for_each(|key| self.forget(key)),
             Request::Shutdown(millis) => self.leave(now, Some(Duration::from_millis(millis))),
         }
@@ -86,7 +87,22 @@ impl Runner {
         if self.settings.knows_resizing {
             daemon.push(Event::CanResize);
         }
+        if self.settings.knows_contexts {
+            daemon.push(Event::HasContexts);
+        }
         daemon.push(Event::Ready(std::process::id()));
+    }
+
+    fn send_context(&mut self, key: Key) {
+        let context = match self.tasks.get(&key) {
+            Some(Entry::Running(running)) => Some(self.spawner.whole_context(&running.context)),
+            _ => None,
+        };
+        if let Some(daemon) = &mut self.daemon {
+            daemon.push(Event::Context(key.0, key.1, context));
+            // Many large environments would not fit into one frame.
+            daemon.flush();
+        }
     }
 
     /// Queues a task. If it is already known, its state is reported again instead.

@@ -19,6 +19,7 @@ use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
 use super::progress::{self, ProgressPipe};
 use super::status_pipe::StatusPipe;
 use super::tokens;
+use crate::context::{TaskContext, UserIds};
 use crate::enter::Plan;
 use crate::launch::Launch;
 use crate::procfs;
@@ -59,6 +60,14 @@ pub(super) struct Child {
     pub(super) status_pipe: Option<StatusPipe>,
     /// The progress pipe, if requested.
     pub(super) progress: Option<ProgressPipe>,
+    pub(super) context: SpawnContext,
+}
+
+/// A task's context, without the variables that it inherits from the runner.
+#[derive(Debug)]
+pub(super) struct SpawnContext {
+    own: TaskContext,
+    inherits: bool,
 }
 
 /// Parameters of the `enter` step.
@@ -188,12 +197,15 @@ impl Spawner {
                 command.uid(user.uid).gid(user.gid);
             }
         }
-        self.environment(&mut command, user.as_ref());
-        command
-            .envs(&launch.env)
-            .env(marks::VARIABLE, mark)
-            .current_dir(&dir)
-            .process_group(0);
+        command.current_dir(&dir).process_group(0);
+        let mut context = self.base_context(user.as_ref());
+        // These come from the node, so the `enter` step and QEMU get them too.
+        self.environment(&mut command, &context);
+        command.env(marks::VARIABLE, mark);
+        for (name, value) in &launch.env {
+            context.set(name, value);
+        }
+        context.set(marks::VARIABLE, mark);
 
         let key = (launch.task, launch.epoch);
         if launch.fence {
@@ -201,7 +213,7 @@ impl Spawner {
             let token = token.map_err(|error| {
                 Failure::Permanent(format!("cannot write the token file: {error}"))
             })?;
-            command.env(tokens::VARIABLE, token);
+            context.set(tokens::VARIABLE, token);
         }
         // A task can run without the pipe, for example on a file system without FIFOs.
         let progress = launch
@@ -209,7 +221,12 @@ impl Spawner {
             .then(|| ProgressPipe::new(key, user.as_ref()));
         let progress = progress.and_then(Result::ok);
         if let Some(progress_pipe) = &progress {
-            command.env(progress::VARIABLE, progress_pipe.path());
+            context.set(progress::VARIABLE, progress_pipe.path());
+        }
+        if status_pipe.is_some() {
+            context.pass_to_step(&mut command);
+        } else {
+            command.envs(&context.variables);
         }
         if let Some(machine) = &launch.machine {
             command.env(VARIABLE, machine.to_text().map_err(Failure::Permanent)?);
@@ -231,28 +248,53 @@ impl Spawner {
             streams: [Stream::new(out), Stream::new(err)],
             status_pipe: status_pipe.map(|(ours, _)| StatusPipe::new(ours)),
             progress,
+            context: SpawnContext {
+                own: context,
+                inherits: self.inherits,
+            },
         })
     }
 
-    /// Sets a task's base environment. `user` is given if the task runs as another user.
-    fn environment(&self, command: &mut Command, user: Option<&User>) {
+    /// The part of a task's context that its job does not specify. `user` is given if the task runs as another user.
+    fn base_context(&self, user: Option<&User>) -> TaskContext {
+        let mut context = TaskContext {
+            user: user.map(ids),
+            ..TaskContext::default()
+        };
+        if !self.inherits {
+            context.set("PATH", &self.path);
+            context.set("LANG", &self.lang);
+        }
+        let me = self.me.as_ref().filter(|_| !self.inherits);
+        if let Some(user) = user.or(me) {
+            context.set("HOME", &user.home);
+            context.set("USER", &user.name);
+            context.set("LOGNAME", &user.name);
+        }
+        context
+    }
+
+    /// Limits a command's environment to the inherited variables and those of `base`.
+    fn environment(&self, command: &mut Command, base: &TaskContext) {
         if self.inherits {
             for key in &self.hidden {
                 command.env_remove(key);
             }
         } else {
-            command
-                .env_clear()
-                .env("PATH", &self.path)
-                .env("LANG", &self.lang);
+            command.env_clear();
         }
-        let me = self.me.as_ref().filter(|_| !self.inherits);
-        if let Some(user) = user.or(me) {
-            command
-                .env("HOME", &user.home)
-                .env("USER", &user.name)
-                .env("LOGNAME", &user.name);
+        command.envs(&base.variables);
+    }
+
+    /// The context of a task, including the inherited variables.
+    pub(super) fn whole_context(&self, spawned: &SpawnContext) -> TaskContext {
+        let mut context = spawned.own.clone();
+        for (name, value) in std::env::vars_os() {
+            if spawned.inherits && !self.hidden.contains(&name) {
+                context.variables.entry(name).or_insert(value);
+            }
         }
+        context
     }
 
     /// Runs `action` with the task's standard descriptors and open file limit, so that the spawned process inherits
@@ -344,7 +386,7 @@ fn enter_command(
         denied_devices: launch.isolation.denied_devices.clone(),
         mounts_of: None,
         leash: step.is_leashed.then(std::process::id),
-        user: user.map(|user| (user.uid, user.gid, user.groups.clone())),
+        user: user.map(ids),
         program: program.to_owned(),
         supervise: launch.machine.is_some(),
         arguments: command.iter().map(OsString::from).collect(),
@@ -356,6 +398,10 @@ fn enter_command(
         .args(step.enter)
         .args(plan.to_args());
     Ok(command)
+}
+
+fn ids(user: &User) -> UserIds {
+    (user.uid, user.gid, user.groups.clone())
 }
 
 /// A pipe whose reading end does not block and whose ends are closed in children.

@@ -145,6 +145,7 @@ impl Runner {
             is_supervised: launch.machine.is_some()
                 || launch.env.contains_key(crate::launch::GROUP_VARIABLE),
             status_pipe: child.status_pipe,
+            context: child.context,
         };
         self.tasks.insert(key, Entry::Running(Box::new(running)));
     }

@@ -7,6 +7,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use starling_wire::Outcome;
 
 use super::progress::ProgressPipe;
+use super::spawn::SpawnContext;
 use super::status_pipe::StatusPipe;
 use super::weights::Weight;
 use crate::cgroup::TaskGroup;
@@ -61,6 +62,7 @@ pub(super) struct Running {
     pub(super) is_supervised: bool,
     /// The status pipe of the `enter` step.
     pub(super) status_pipe: Option<StatusPipe>,
+    pub(super) context: SpawnContext,
 }
 
 impl Running {
