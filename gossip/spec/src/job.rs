@@ -206,8 +206,25 @@ impl Serialize for JobSpec {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.original {
             Some(original) => original.serialize(serializer),
-            None => Self::serialize(self, serializer),
+            None => KnownFields(self).erased().serialize(serializer),
         }
+    }
+}
+
+/// Writes the fields of a spec that this version understands.
+struct KnownFields<'a>(&'a JobSpec);
+
+impl KnownFields<'_> {
+    /// Not generic, so that the serializers of the spec's many types are compiled once.
+    #[inline(never)]
+    fn erased(&self) -> &dyn erased_serde::Serialize {
+        self
+    }
+}
+
+impl Serialize for KnownFields<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        JobSpec::serialize(self.0, serializer)
     }
 }
 
@@ -226,7 +243,7 @@ fn read_spec(written: serde_cbor::Value) -> serde_cbor::Result<JobSpec> {
 
 /// The fields of a spec that this version understands.
 #[derive(Serialize, Deserialize)]
-struct SupportedFields(#[serde(with = "JobSpec")] JobSpec);
+struct SupportedFields(#[serde(deserialize_with = "JobSpec::deserialize")] JobSpec);
 
 /// Decodes constraints. A constraint with an unknown operator matches no node.
 fn known_constraints<'de, D>(deserializer: D) -> Result<Vec<Constraint>, D::Error>

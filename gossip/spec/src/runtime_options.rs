@@ -32,7 +32,7 @@ pub struct RuntimeOptions {
     /// The options with which the container's networks are created, by network.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub network_options: BTreeMap<String, NetworkOptions>,
-    /// The aliases with a port map or a long name, by network. They are stored here because an owner that runs 0.3.0
+    /// The aliases with a port map or a long name, by network. They are stored here because an owner that runs 0.2.0
     /// or earlier rejects a job that has them in `networks`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub extended_aliases: BTreeMap<String, Vec<String>>,

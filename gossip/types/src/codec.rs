@@ -1,8 +1,14 @@
 //! Serialization as CBOR (RFC 8949) with a version byte and a length limit. Fields are named, so that unknown ones can
 //! be skipped.
 
+mod reader;
+
+use std::io;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use reader::Reader;
 
 /// The largest frame that is sent or accepted, in bytes.
 pub const MAX_FRAME: usize = 64 * 1024;
@@ -40,8 +46,7 @@ const INITIAL_CAPACITY: usize = 512;
 #[allow(clippy::expect_used)]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
-    serde_cbor::to_writer(&mut bytes, value)
-        .expect("values of this workspace are representable in CBOR");
+    write(&mut bytes, value).expect("values of this workspace are representable in CBOR");
     bytes.shrink_to_fit();
     bytes
 }
@@ -52,34 +57,57 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, Code
     serde_cbor::from_slice(bytes).map_err(CodecError::Malformed)
 }
 
-/// Like [`decode`], with one parser for all types instead of one for each. It is a quarter as fast and compiles to far
-/// less code, so it is for stored rows and calls between daemons, not for frames and records.
+/// Like [`decode`], with one parser for all types instead of one for each, so it compiles to far less code. It reads
+/// only the forms of CBOR that [`encode`] writes.
 pub fn decode_shared<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, CodecError> {
-    let mut value = None;
-    with_parser(bytes, limit, &mut |parser| {
-        value = Some(erased_serde::deserialize(parser)?);
-        Ok(())
-    })?;
-    value.ok_or_else(|| malformed("no value"))
-}
-
-type Read<'a, 'de> =
-    dyn FnMut(&mut dyn erased_serde::Deserializer<'de>) -> erased_serde::Result<()> + 'a;
-
-/// Not generic, so that the parser is compiled once.
-fn with_parser<'de>(
-    bytes: &'de [u8],
-    limit: usize,
-    read: &mut Read<'_, 'de>,
-) -> Result<(), CodecError> {
     check_length(bytes, limit)?;
-    let mut parser = serde_cbor::Deserializer::from_slice(bytes);
-    read(&mut <dyn erased_serde::Deserializer>::erase(&mut parser)).map_err(malformed)?;
-    parser.end().map_err(CodecError::Malformed)
+    read(bytes).map_err(CodecError::Malformed)
 }
 
-fn malformed(problem: impl std::fmt::Display) -> CodecError {
-    CodecError::Malformed(serde::de::Error::custom(problem))
+/// Like [`decode_shared`], for input whose length is already bounded.
+#[doc(hidden)]
+pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> serde_cbor::Result<T> {
+    let mut reader = Reader::new(bytes);
+    match (T::deserialize(&mut reader), reader.end()) {
+        (Ok(value), Ok(())) => Ok(value),
+        (Err(error), _) | (_, Err(error)) => Err(*error.0),
+    }
+}
+
+/// Appends the CBOR bytes of `value`.
+#[doc(hidden)]
+pub fn write<T: Serialize>(bytes: &mut Vec<u8>, value: &T) -> serde_cbor::Result<()> {
+    serde_cbor::to_writer(Output(bytes), value)
+}
+
+/// A buffer whose growth is not inlined into the code of every field.
+struct Output<'a>(&'a mut Vec<u8>);
+
+impl Output<'_> {
+    #[inline(never)]
+    fn append(&mut self, bytes: &[u8]) {
+        match bytes {
+            [byte] => self.0.push(*byte),
+            _ => self.0.extend_from_slice(bytes),
+        }
+    }
+}
+
+impl io::Write for Output<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.append(bytes);
+        Ok(bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.append(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 const fn check_length(bytes: &[u8], limit: usize) -> Result<(), CodecError> {
@@ -95,6 +123,6 @@ const fn check_length(bytes: &[u8], limit: usize) -> Result<(), CodecError> {
 pub fn frame_of<T: Serialize>(message: &T) -> Vec<u8> {
     let mut frame = Vec::with_capacity(INITIAL_CAPACITY);
     frame.push(WIRE_VERSION);
-    serde_cbor::to_writer(&mut frame, message).expect("messages are representable in CBOR");
+    write(&mut frame, message).expect("messages are representable in CBOR");
     frame
 }

@@ -14,7 +14,7 @@ use serde::{Deserializer, Serialize, Serializer};
 use serde_cbor::Value;
 use starling_placement::Operator;
 
-use crate::codec::encode;
+use crate::codec::{self, encode};
 
 /// An enum that may have more variants in later versions.
 #[doc(hidden)]
@@ -260,8 +260,8 @@ pub fn read_whole<T>(written: Value) -> serde_cbor::Result<(T, Option<Original>)
 where
     T: Serialize + DeserializeOwned,
 {
-    let value: T = serde_cbor::from_slice(&encode(&written))?;
-    let known: Value = serde_cbor::from_slice(&encode(&value))?;
+    let value: T = codec::read(&encode(&written))?;
+    let known: Value = codec::read(&encode(&value))?;
     let original = (known != written).then(|| Original(Arc::new(written)));
     Ok((value, original))
 }

@@ -307,7 +307,7 @@ impl OpenObservation {
         {
             return Vec::new();
         }
-        let body = codec::decode::<Body>(&self.signed.body, MAX_LISTED);
+        let body = codec::decode_shared::<Body>(&self.signed.body, MAX_LISTED);
         body.map_or_else(|_| Vec::new(), |body| pairs::unpack(&body.pairs))
     }
 }
@@ -362,7 +362,7 @@ impl SignedObservation {
         signer: &(impl Signer + ?Sized),
     ) -> Result<OpenObservation, ObservationError> {
         let seen: Observation =
-            codec::decode(&self.body, MAX_LISTED).map_err(ObservationError::Malformed)?;
+            codec::decode_shared(&self.body, MAX_LISTED).map_err(ObservationError::Malformed)?;
         if seen.totals.is_empty() && self.body.len() > MAX_OBSERVATION {
             return Err(ObservationError::OutOfRange(seen.node, "size"));
         }

@@ -232,7 +232,7 @@ impl StaticPart {
     /// Reads a static part of at most [`MAX_STATIC`] bytes.
     pub fn read(bytes: &[u8]) -> Result<Self, CodecError> {
         Ok(Self {
-            fixed: codec::decode(bytes, MAX_STATIC)?,
+            fixed: codec::decode_shared(bytes, MAX_STATIC)?,
             bytes: ByteBuf::from(bytes),
         })
     }
@@ -269,7 +269,7 @@ impl SignedRecord {
         signer: &(impl Signer + ?Sized),
     ) -> Result<OpenRecord, RecordError> {
         let record: Record =
-            codec::decode(&self.body, MAX_RECORD).map_err(RecordError::Malformed)?;
+            codec::decode_shared(&self.body, MAX_RECORD).map_err(RecordError::Malformed)?;
         if record.incarnation == 0 {
             return Err(RecordError::OutOfRange(record.node, "incarnation"));
         }

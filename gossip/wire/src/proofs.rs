@@ -28,7 +28,7 @@ impl Fingerprint {
     /// The digest of a spec with its fields in canonical order. A version that does not know all of them computes the same.
     pub fn of_spec(spec: &JobSpec) -> Self {
         let bytes = encode(spec);
-        let sorted = serde_cbor::from_slice::<serde_cbor::Value>(&bytes);
+        let sorted = crate::codec::read::<serde_cbor::Value>(&bytes);
         Self::of(&sorted.map_or(bytes, |value| encode(&value)))
     }
 }

@@ -50,7 +50,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Vec<Entry>, ContentError> {
 
 /// Like [`read`], with another limit for the number of entries.
 pub(crate) fn read_at_most(bytes: &[u8], most: usize) -> Result<Vec<Entry>, ContentError> {
-    let entries: Vec<Entry> = codec::decode(bytes, MAX_LISTING)
+    let entries: Vec<Entry> = codec::decode_shared(bytes, MAX_LISTING)
         .map_err(|_| ContentError::Corrupt("the directory listing"))?;
     check_at_most(&entries, most)?;
     Ok(entries)

@@ -8,7 +8,7 @@ use std::io;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_wire::jobs::Progress;
-use starling_wire::{Epoch, Outcome, TaskId};
+use starling_wire::{Epoch, Outcome, TaskId, codec};
 
 use crate::context::TaskContext;
 use crate::launch::{Allocation, Launch, TaskLimits};
@@ -128,7 +128,7 @@ pub(crate) enum FrameError {
 pub(crate) fn push_frame<T: Serialize>(out: &mut Vec<u8>, items: &[T]) -> Result<(), FrameError> {
     let start = out.len();
     out.extend_from_slice(&[0, 0, 0, 0, VERSION]);
-    let written = serde_cbor::to_writer(&mut *out, &items);
+    let written = codec::write(out, &items);
     let length = out.len() - start - 4;
     let problem = match written {
         Err(error) => Some(FrameError::Content(error.to_string())),
@@ -178,8 +178,7 @@ impl FrameReader {
         let Some(body) = rest.get(1..length) else {
             return Ok(None);
         };
-        let items =
-            serde_cbor::from_slice(body).map_err(|error| FrameError::Content(error.to_string()))?;
+        let items = codec::read(body).map_err(|error| FrameError::Content(error.to_string()))?;
         self.at += 4 + length;
         Ok(Some(items))
     }

@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use starling_wire::{Epoch, Outcome, TaskId};
+use starling_wire::{Epoch, Outcome, TaskId, codec};
 
 use super::Key;
 
@@ -167,7 +167,7 @@ impl Journal {
 fn push_record(out: &mut Vec<u8>, record: &Record) {
     let start = out.len();
     out.extend_from_slice(&[0; 8]);
-    if serde_cbor::to_writer(&mut *out, record).is_err() || out.len() - start > MAX_RECORD {
+    if codec::write(out, record).is_err() || out.len() - start > MAX_RECORD {
         out.truncate(start);
         return;
     }
@@ -188,7 +188,7 @@ fn split_record(bytes: &[u8]) -> Option<(Record, &[u8])> {
     if checksum(body) != u32::from_le_bytes(*sum) {
         return None;
     }
-    Some((serde_cbor::from_slice(body).ok()?, rest))
+    Some((codec::read(body).ok()?, rest))
 }
 
 /// FNV-1a, which is enough to detect a torn record.

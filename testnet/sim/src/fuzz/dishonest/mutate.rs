@@ -6,7 +6,8 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha12Rng;
 use serde_cbor::Value;
-use starling_wire::{JobId, Message, NodeId, decode_frame, encode};
+use starling_wire::codec::{WIRE_VERSION, read};
+use starling_wire::{JobId, Message, NodeId, decode_frame, encode, encode_frame};
 
 /// One message of every variant, including those that a short run never sends.
 pub(super) static SAMPLES: LazyLock<Vec<Message>> = LazyLock::new(|| {
@@ -32,10 +33,10 @@ pub(super) fn mutate(
     targets: &Targets,
     rng: &mut ChaCha12Rng,
 ) -> Option<Message> {
-    let mut value: Value = serde_cbor::from_slice(&encode(message)).ok()?;
+    let mut value: Value = read(&encode_frame(message)[1..]).ok()?;
     let rate = *[0.0, 0.05, 0.2].choose(rng)?;
     change(&mut value, false, rate, targets, rng);
-    serde_cbor::from_slice(&encode(&value)).ok()
+    decode_frame(&[&[WIRE_VERSION], &encode(&value)[..]].concat()).ok()
 }
 
 fn change(value: &mut Value, is_job: bool, rate: f64, targets: &Targets, rng: &mut ChaCha12Rng) {
