@@ -68,11 +68,11 @@ impl<T: DeserializeOwned> Streamed<T> {
 
     fn open(&self, event: &Raw) -> Result<T, ClientError> {
         if event.name == "error" {
-            let error = serde_json::from_str::<ApiError>(&event.data)
+            let error = serde_json::from_slice::<ApiError>(event.data.as_bytes())
                 .unwrap_or_else(|_| ApiError::internal(event.data.clone()));
             return Err(ClientError::Refused(error));
         }
-        serde_json::from_str(&event.data)
+        serde_json::from_slice(event.data.as_bytes())
             .map_err(|error| self.broken(format!("cannot decode an event: {error}")))
     }
 

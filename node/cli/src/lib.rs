@@ -74,6 +74,7 @@ mod why;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use futures::future::LocalBoxFuture;
 use starling_deploy::offline;
 
 pub use connect::default_data_dir;
@@ -130,54 +131,56 @@ pub enum Command {
 }
 
 impl Command {
-    pub async fn run(self) -> Result<ExitCode, CliError> {
-        match self {
-            Self::Run(args) => run::run(*args).await,
-            Self::Apply(args) => apply::apply(args).await,
-            Self::Plan(args) => plan::plan(args).await,
-            Self::Status(args) => status::status(args).await,
-            Self::Down(args) => down::down(args).await,
-            Self::Ps(args) => ps::ps(args).await,
-            Self::Inspect(args) => inspect::inspect(args).await,
-            Self::Logs(args) => logs::logs(args).await,
-            Self::Exec(args) => exec::exec(args).await,
-            Self::Forward(args) => forward::forward(args).await,
-            Self::Wait(args) => wait::wait_for_jobs(args).await,
-            Self::Retry(args) => retry::retry(args).await,
-            Self::Collect(args) => collect::collect(args).await,
-            Self::Start(args) => start::start(args).await,
-            Self::Stop(args) => stop::stop(args).await,
-            Self::Restart(args) => updates::restart(args).await,
-            Self::Trigger(args) => runs::trigger(args).await,
-            Self::Scale(args) => updates::scale(args).await,
-            Self::Rollback(args) => updates::roll_back(args).await,
-            Self::Rebalance(args) => rebalance::rebalance(args).await,
-            Self::Project(args) => projects::project(args).await,
-            Self::Projects(args) => projects::projects(args).await,
-            Self::Events(args) => events::events(args).await,
-            Self::Top(args) => top::top(args).await,
-            Self::Open(args) => open::open(args).await,
-            Self::Nodes(args) => nodes::nodes(args).await,
-            Self::Partitions(args) => partitions::partitions(args).await,
-            Self::Drain(args) => nodes::drain(args).await,
-            Self::Undrain(args) => nodes::undrain(args).await,
-            Self::Leave(args) => leave::leave(args).await,
-            Self::Expel(args) => members::expel(args).await,
-            Self::Trust(args) => members::trust(args).await,
-            Self::RecoveryKey(args) => members::recovery_key(args).await,
-            Self::User(args) => users::user(args).await,
-            Self::Context(args) => contexts::context(args).await,
-            Self::Audit(args) => audit::audit(args).await,
-            Self::Why(args) => why::why(args).await,
-            Self::Volume(args) => volume::volume(args).await,
-            Self::Secret(args) => secrets::secret(args).await,
-            Self::Services(args) => services::services(args).await,
-            Self::Classes(args) => classes::classes(args).await,
-            Self::Interference(args) => interference::interference(args).await,
-            Self::Profile(args) => profile::profile(args).await,
-            Self::Snapshot(args) => whatif::snapshot(args).await,
-            Self::Whatif(args) => whatif::whatif(args).await,
-            Self::Chaos(args) => chaos::chaos(args).await,
-        }
+    pub fn run(self) -> LocalBoxFuture<'static, Result<ExitCode, CliError>> {
+        Box::pin(async move {
+            match self {
+                Self::Run(args) => run::run(*args).await,
+                Self::Apply(args) => apply::apply(args).await,
+                Self::Plan(args) => plan::plan(args).await,
+                Self::Status(args) => status::status(args).await,
+                Self::Down(args) => down::down(args).await,
+                Self::Ps(args) => ps::ps(args).await,
+                Self::Inspect(args) => inspect::inspect(args).await,
+                Self::Logs(args) => logs::logs(args).await,
+                Self::Exec(args) => exec::exec(args).await,
+                Self::Forward(args) => forward::forward(args).await,
+                Self::Wait(args) => wait::wait_for_jobs(args).await,
+                Self::Retry(args) => retry::retry(args).await,
+                Self::Collect(args) => collect::collect(args).await,
+                Self::Start(args) => start::start(args).await,
+                Self::Stop(args) => stop::stop(args).await,
+                Self::Restart(args) => updates::restart(args).await,
+                Self::Trigger(args) => runs::trigger(args).await,
+                Self::Scale(args) => updates::scale(args).await,
+                Self::Rollback(args) => updates::roll_back(args).await,
+                Self::Rebalance(args) => rebalance::rebalance(args).await,
+                Self::Project(args) => projects::project(args).await,
+                Self::Projects(args) => projects::projects(args).await,
+                Self::Events(args) => events::events(args).await,
+                Self::Top(args) => top::top(args).await,
+                Self::Open(args) => open::open(args).await,
+                Self::Nodes(args) => nodes::nodes(args).await,
+                Self::Partitions(args) => partitions::partitions(args).await,
+                Self::Drain(args) => nodes::drain(args).await,
+                Self::Undrain(args) => nodes::undrain(args).await,
+                Self::Leave(args) => leave::leave(args).await,
+                Self::Expel(args) => members::expel(args).await,
+                Self::Trust(args) => members::trust(args).await,
+                Self::RecoveryKey(args) => members::recovery_key(args).await,
+                Self::User(args) => users::user(args).await,
+                Self::Context(args) => contexts::context(args).await,
+                Self::Audit(args) => audit::audit(args).await,
+                Self::Why(args) => why::why(args).await,
+                Self::Volume(args) => volume::volume(args).await,
+                Self::Secret(args) => secrets::secret(args).await,
+                Self::Services(args) => services::services(args).await,
+                Self::Classes(args) => classes::classes(args).await,
+                Self::Interference(args) => interference::interference(args).await,
+                Self::Profile(args) => profile::profile(args).await,
+                Self::Snapshot(args) => whatif::snapshot(args).await,
+                Self::Whatif(args) => whatif::whatif(args).await,
+                Self::Chaos(args) => chaos::chaos(args).await,
+            }
+        })
     }
 }

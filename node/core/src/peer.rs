@@ -9,6 +9,7 @@ pub mod secrets;
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -276,31 +277,48 @@ async fn ask_once<T: DeserializeOwned>(
     node: NodeId,
     request: &PeerRequest,
 ) -> Result<T, ApiError> {
-    let late = |_| unreachable(node, &"the request timed out");
-    let opened = timeout(RESPONSE_TIMEOUT, open(net, node, request)).await;
-    let mut stream = opened.map_err(late)??;
-    let mut bytes = Vec::new();
-    let mut deadline = request.deadline();
-    while let Some(piece) = timeout(deadline, stream.next()).await.map_err(late)? {
-        bytes.extend(piece.map_err(|error| unreachable(node, &error))?);
-        if bytes.len() > MAX_RESPONSE {
-            let cause = format!(
-                "the response is too large (maximum {} MiB)",
-                MAX_RESPONSE >> 20
-            );
-            return Err(unreachable(node, &cause));
-        }
-        deadline = RESPONSE_TIMEOUT;
-    }
+    let bytes = response(net, node, request).await?;
     codec::decode_shared::<Result<T, ApiError>>(&bytes, MAX_RESPONSE)
         .map_err(|error| unreachable(node, &error))?
 }
 
+fn response<'f>(
+    net: &'f Net,
+    node: NodeId,
+    request: &'f PeerRequest,
+) -> BoxFuture<'f, Result<Vec<u8>, ApiError>> {
+    Box::pin(async move {
+        let late = |_| unreachable(node, &"the request timed out");
+        let opened = timeout(RESPONSE_TIMEOUT, open(net, node, request)).await;
+        let mut stream = opened.map_err(late)??;
+        let mut bytes = Vec::new();
+        let mut deadline = request.deadline();
+        while let Some(piece) = timeout(deadline, stream.next()).await.map_err(late)? {
+            bytes.extend(piece.map_err(|error| unreachable(node, &error))?);
+            if bytes.len() > MAX_RESPONSE {
+                let cause = format!(
+                    "the response is too large (maximum {} MiB)",
+                    MAX_RESPONSE >> 20
+                );
+                return Err(unreachable(node, &cause));
+            }
+            deadline = RESPONSE_TIMEOUT;
+        }
+        Ok(bytes)
+    })
+}
+
 /// Sends a request whose response is a stream.
-pub async fn open(net: &Net, node: NodeId, request: &PeerRequest) -> Result<CallStream, ApiError> {
-    net.call(node, codec::encode(request))
-        .await
-        .map_err(|error| unreachable(node, &error))
+pub fn open<'f>(
+    net: &'f Net,
+    node: NodeId,
+    request: &'f PeerRequest,
+) -> BoxFuture<'f, Result<CallStream, ApiError>> {
+    Box::pin(async move {
+        net.call(node, codec::encode(request))
+            .await
+            .map_err(|error| unreachable(node, &error))
+    })
 }
 
 pub(crate) fn unreachable(node: NodeId, error: &dyn std::fmt::Display) -> ApiError {

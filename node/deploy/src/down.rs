@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use starling_api::text::plain;
 use starling_api::{
@@ -24,45 +25,50 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 impl Deployer<'_> {
     /// Stops the jobs of a project and waits until their tasks have exited. Then removes the secrets that `apply`
     /// stored. Volumes and quotas are kept. A job that does not stop causes an error after the others were stopped.
-    pub async fn down(&self, project: &str) -> Result<Vec<Applied>, DeployError> {
-        if project.is_empty() {
-            return Err(DeployError::Usage("the project name is empty".to_owned()));
-        }
-        let (mut seen, mut stopped, mut failures) = (BTreeSet::new(), Vec::new(), Vec::new());
-        for round in 0..MAX_ROUNDS {
-            let listed = self.client.jobs().await?;
-            if round == 0 {
-                self.silent(&listed.silent);
+    pub fn down<'f>(
+        &'f self,
+        project: &'f str,
+    ) -> BoxFuture<'f, Result<Vec<Applied>, DeployError>> {
+        Box::pin(async move {
+            if project.is_empty() {
+                return Err(DeployError::Usage("the project name is empty".to_owned()));
             }
-            let mut jobs = Vec::new();
-            for job in listed.items {
-                if job.project == project && is_open(&job) && seen.insert(job.id.clone()) {
-                    match self.client.job_without_tasks(&job.id).await {
-                        Ok(job) => jobs.push(job),
-                        Err(error) => failures.push(failure(&job, &error.into())),
+            let (mut seen, mut stopped, mut failures) = (BTreeSet::new(), Vec::new(), Vec::new());
+            for round in 0..MAX_ROUNDS {
+                let listed = self.client.jobs().await?;
+                if round == 0 {
+                    self.silent(&listed.silent);
+                }
+                let mut jobs = Vec::new();
+                for job in listed.items {
+                    if job.project == project && is_open(&job) && seen.insert(job.id.clone()) {
+                        match self.client.job_without_tasks(&job.id).await {
+                            Ok(job) => jobs.push(job),
+                            Err(error) => failures.push(failure(&job, &error.into())),
+                        }
+                    }
+                }
+                if jobs.is_empty() {
+                    break;
+                }
+                while !jobs.is_empty() {
+                    let batch = take_unneeded(&mut jobs);
+                    let stops = join_all(batch.iter().map(|job| self.stop_and_wait(job)));
+                    for (job, outcome) in batch.iter().zip(stops.await) {
+                        match outcome {
+                            Ok(done) => stopped.push(done),
+                            Err(error) => failures.push(failure(&job.summary, &error)),
+                        }
                     }
                 }
             }
-            if jobs.is_empty() {
-                break;
+            if !failures.is_empty() {
+                failures.push("run `down` again to retry".to_owned());
+                return Err(DeployError::Other(failures.join("\n  ")));
             }
-            while !jobs.is_empty() {
-                let batch = take_unneeded(&mut jobs);
-                let stops = join_all(batch.iter().map(|job| self.stop_and_wait(job)));
-                for (job, outcome) in batch.iter().zip(stops.await) {
-                    match outcome {
-                        Ok(done) => stopped.push(done),
-                        Err(error) => failures.push(failure(&job.summary, &error)),
-                    }
-                }
-            }
-        }
-        if !failures.is_empty() {
-            failures.push("run `down` again to retry".to_owned());
-            return Err(DeployError::Other(failures.join("\n  ")));
-        }
-        self.remove_secrets(project).await?;
-        Ok(stopped)
+            self.remove_secrets(project).await?;
+            Ok(stopped)
+        })
     }
 
     /// Stops a job, unless it has finished in the meantime.

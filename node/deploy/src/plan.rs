@@ -4,6 +4,7 @@ pub mod pipeline;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::BoxFuture;
 use serde::Serialize;
 use starling_api::text::plain;
 use starling_api::{
@@ -120,57 +121,59 @@ pub struct Plan {
 
 impl Plan {
     /// Compares a file with the cluster's jobs of the same projects.
-    pub async fn make(
-        deployer: Deployer<'_>,
-        source: &Source,
+    pub fn make<'f>(
+        deployer: Deployer<'f>,
+        source: &'f Source,
         prune: bool,
-    ) -> Result<Self, DeployError> {
-        let (client, wanted) = (deployer.client, &source.wanted);
-        // Jobs without a project are unrelated, so only those that the file names are compared.
-        let is_compared = |job: &JobSummary| match job.project.as_str() {
-            "" => {
-                let is_named = |one: &DesiredJob| {
-                    one.job.project.as_deref() == Some("") && one.name() == job.name
-                };
-                !job.name.is_empty() && wanted.jobs.iter().any(is_named)
+    ) -> BoxFuture<'f, Result<Self, DeployError>> {
+        Box::pin(async move {
+            let (client, wanted) = (deployer.client, &source.wanted);
+            // Jobs without a project are unrelated, so only those that the file names are compared.
+            let is_compared = |job: &JobSummary| match job.project.as_str() {
+                "" => {
+                    let is_named = |one: &DesiredJob| {
+                        one.job.project.as_deref() == Some("") && one.name() == job.name
+                    };
+                    !job.name.is_empty() && wanted.jobs.iter().any(is_named)
+                }
+                project => source.projects.contains(project),
+            };
+            let jobs = client.jobs().await?;
+            deployer.silent(&jobs.silent);
+            let (mut existing, mut seen) = (Vec::new(), BTreeSet::new());
+            // Ignore versions that an update is replacing. They stay active for a moment after it is complete.
+            let replaced: BTreeSet<String> = jobs
+                .items
+                .iter()
+                .filter_map(|job| job.update.as_ref())
+                .filter(|update| update.state != UpdateState::TakenBack)
+                .map(|update| update.replaces.clone())
+                .collect();
+            // Jobs are listed newest first. Of the finished jobs with one name, only the newest counts.
+            for summary in jobs.items {
+                let key = (summary.project.clone(), summary.name.clone());
+                if !replaced.contains(&summary.id)
+                    && summary.run_of.is_none()
+                    && is_compared(&summary)
+                    && (seen.insert(key) || runs(&summary))
+                {
+                    existing.push(client.job_without_tasks(&summary.id).await?);
+                }
             }
-            project => source.projects.contains(project),
-        };
-        let jobs = client.jobs().await?;
-        deployer.silent(&jobs.silent);
-        let (mut existing, mut seen) = (Vec::new(), BTreeSet::new());
-        // Ignore versions that an update is replacing. They stay active for a moment after it is complete.
-        let replaced: BTreeSet<String> = jobs
-            .items
-            .iter()
-            .filter_map(|job| job.update.as_ref())
-            .filter(|update| update.state != UpdateState::TakenBack)
-            .map(|update| update.replaces.clone())
-            .collect();
-        // Jobs are listed newest first. Of the finished jobs with one name, only the newest counts.
-        for summary in jobs.items {
-            let key = (summary.project.clone(), summary.name.clone());
-            if !replaced.contains(&summary.id)
-                && summary.run_of.is_none()
-                && is_compared(&summary)
-                && (seen.insert(key) || runs(&summary))
-            {
-                existing.push(client.job_without_tasks(&summary.id).await?);
+            for one in &wanted.jobs {
+                choose_namesake(one, &mut existing)?;
             }
-        }
-        for one in &wanted.jobs {
-            choose_namesake(one, &mut existing)?;
-        }
-        let jobs = images::with_newer_ids(client, &wanted.jobs, &existing).await?;
-        let mut plan = Self::of(&jobs, &wanted.off, &existing, prune);
-        plan.plan_pipelines(client, &jobs, &existing).await?;
-        crate::offline::skip_updates(client, &jobs, &existing, &mut plan.steps).await?;
-        if jobs.iter().any(|one| one.job.on == Some(RunsOn::EachNode)) {
-            plan.replace_per_node_jobs(&jobs, &existing, &client.nodes().await?.items);
-        }
-        plan.quotas = QuotaChange::plan(client, &wanted.quotas).await?;
-        plan.changes |= !plan.quotas.is_empty();
-        Ok(plan)
+            let jobs = images::with_newer_ids(client, &wanted.jobs, &existing).await?;
+            let mut plan = Self::of(&jobs, &wanted.off, &existing, prune);
+            plan.plan_pipelines(client, &jobs, &existing).await?;
+            crate::offline::skip_updates(client, &jobs, &existing, &mut plan.steps).await?;
+            if jobs.iter().any(|one| one.job.on == Some(RunsOn::EachNode)) {
+                plan.replace_per_node_jobs(&jobs, &existing, &client.nodes().await?.items);
+            }
+            plan.quotas = QuotaChange::plan(client, &wanted.quotas).await?;
+            plan.changes |= !plan.quotas.is_empty();
+            Ok(plan)
+        })
     }
 
     /// Replaces the jobs `NAME@NODE`, which older versions created for a service on each node, by the service `NAME`. A

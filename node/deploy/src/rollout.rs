@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use starling_api::text::{plain, span};
 use starling_api::{
     ApiError, Applied, ClientError, HealthState, JobDetail, JobRequest, PlanAction as Action,
@@ -41,96 +42,107 @@ pub struct Rollout<'a> {
 
 impl Rollout<'_> {
     /// Executes the plan. If a job is rejected, the jobs that were newly created are stopped.
-    pub async fn execute(&self, plan: &Plan) -> Result<Vec<Applied>, DeployError> {
-        let wanted = &self.file.wanted.jobs;
-        for quota in &plan.quotas {
-            quota.apply(self.deployer).await?;
-        }
-        for step in &plan.steps[wanted.len()..] {
-            match (&step.job, step.action) {
-                _ if step.successor.is_some() => {}
-                (Some(job), Action::Removed) => {
-                    self.deployer.stop(job).await?;
-                    self.deployer.note(&format!(
-                        "stopping job {job} ({}), which is not in the file",
-                        step.name
-                    ));
-                }
-                (Some(job), _) => self.deployer.note(&format!(
-                    "job {job} ({}) is not in the file and keeps running; --prune stops it",
-                    step.name
-                )),
-                (None, _) => {}
+    pub fn execute<'f>(
+        &'f self,
+        plan: &'f Plan,
+    ) -> BoxFuture<'f, Result<Vec<Applied>, DeployError>> {
+        Box::pin(async move {
+            let wanted = &self.file.wanted.jobs;
+            for quota in &plan.quotas {
+                quota.apply(self.deployer).await?;
             }
-        }
-        let mut applied: Vec<Applied> = Vec::new();
-        let order = order(wanted)?;
-        for &at in &order {
-            let (one, step) = (&wanted[at], &plan.steps[at]);
-            // Predecessors use the same ports and volumes, so they must finish first.
-            let is_predecessor = |other: &&Step| other.successor == Some(at);
-            let predecessors: Vec<_> = plan.steps.iter().filter(is_predecessor).collect();
-            let jobs: Vec<_> = predecessors
-                .iter()
-                .filter_map(|other| other.job.as_ref())
-                .collect();
-            for job in &jobs {
-                self.deployer.stop(job).await?;
-            }
-            for job in jobs {
-                self.await_exit_on_live_node(job).await?;
-            }
-            let outcome = match step.action {
-                Action::Unchanged => self.keep(step).await,
-                _ => self.submit(one, step, &applied).await,
-            };
-            let done = match outcome {
-                Ok(done) => done,
-                Err(DeployError::Client(error)) => {
-                    for other in predecessors {
-                        self.restore_previous(&other.name, other).await;
+            for step in &plan.steps[wanted.len()..] {
+                match (&step.job, step.action) {
+                    _ if step.successor.is_some() => {}
+                    (Some(job), Action::Removed) => {
+                        self.deployer.stop(job).await?;
+                        self.deployer.note(&format!(
+                            "stopping job {job} ({}), which is not in the file",
+                            step.name
+                        ));
                     }
-                    let error = self.file.located(at, error);
-                    return Err(self.undo(&applied, &named(at, one), error).await);
+                    (Some(job), _) => self.deployer.note(&format!(
+                        "job {job} ({}) is not in the file and keeps running; --prune stops it",
+                        step.name
+                    )),
+                    (None, _) => {}
                 }
-                Err(error) => return Err(error),
-            };
-            for twin in &step.twins {
-                self.deployer.stop(twin).await?;
             }
-            let outcome = match (done.action, &step.problem) {
-                (Action::Unchanged, Some(problem)) => &format!("unchanged, but {problem}"),
-                (Action::Unchanged, None) => "unchanged",
-                (Action::Changed, _) => "changed",
-                _ => "",
-            };
-            self.deployer.report(&done, outcome);
-            applied.push(done);
-        }
-        let mut applied: Vec<_> = order.into_iter().zip(applied).collect();
-        applied.sort_by_key(|(at, _)| *at);
-        Ok(applied.into_iter().map(|(_, done)| done).collect())
+            let mut applied: Vec<Applied> = Vec::new();
+            let order = order(wanted)?;
+            for &at in &order {
+                let (one, step) = (&wanted[at], &plan.steps[at]);
+                // Predecessors use the same ports and volumes, so they must finish first.
+                let is_predecessor = |other: &&Step| other.successor == Some(at);
+                let predecessors: Vec<_> = plan.steps.iter().filter(is_predecessor).collect();
+                let jobs: Vec<_> = predecessors
+                    .iter()
+                    .filter_map(|other| other.job.as_ref())
+                    .collect();
+                for job in &jobs {
+                    self.deployer.stop(job).await?;
+                }
+                for job in jobs {
+                    self.await_exit_on_live_node(job).await?;
+                }
+                let outcome = match step.action {
+                    Action::Unchanged => self.keep(step).await,
+                    _ => self.submit(one, step, &applied).await,
+                };
+                let done = match outcome {
+                    Ok(done) => done,
+                    Err(DeployError::Client(error)) => {
+                        for other in predecessors {
+                            self.restore_previous(&other.name, other).await;
+                        }
+                        let error = self.file.located(at, error);
+                        return Err(self.undo(&applied, &named(at, one), error).await);
+                    }
+                    Err(error) => return Err(error),
+                };
+                for twin in &step.twins {
+                    self.deployer.stop(twin).await?;
+                }
+                let outcome = match (done.action, &step.problem) {
+                    (Action::Unchanged, Some(problem)) => &format!("unchanged, but {problem}"),
+                    (Action::Unchanged, None) => "unchanged",
+                    (Action::Changed, _) => "changed",
+                    _ => "",
+                };
+                self.deployer.report(&done, outcome);
+                applied.push(done);
+            }
+            let mut applied: Vec<_> = order.into_iter().zip(applied).collect();
+            applied.sort_by_key(|(at, _)| *at);
+            Ok(applied.into_iter().map(|(_, done)| done).collect())
+        })
     }
 
     /// Reports unmet dependencies and crashing services after [`Self::execute`]. It changes nothing, because the
     /// cluster orders the start of new jobs itself.
-    pub async fn verify(&self, plan: &Plan, applied: &[Applied]) -> Result<(), DeployError> {
-        let mut services = Vec::new();
-        for ((one, step), done) in self.file.wanted.jobs.iter().zip(&plan.steps).zip(applied) {
-            if step.action == Action::New {
-                self.await_others(one, applied).await?;
+    pub fn verify<'f>(
+        &'f self,
+        plan: &'f Plan,
+        applied: &'f [Applied],
+    ) -> BoxFuture<'f, Result<(), DeployError>> {
+        Box::pin(async move {
+            let mut services = Vec::new();
+            for ((one, step), done) in self.file.wanted.jobs.iter().zip(&plan.steps).zip(applied) {
+                if step.action == Action::New {
+                    self.await_others(one, applied).await?;
+                }
+                // A rolling update has watched its tasks already.
+                let has_new_tasks = step.action == Action::New
+                    || matches!(
+                        step.how,
+                        Some(UpdateStrategy::Replaced | UpdateStrategy::Restored)
+                    );
+                if is_service(&one.job) && (has_new_tasks || step.problem.is_some()) {
+                    services.push(done.job.as_str());
+                }
             }
-            // A rolling update has watched its tasks already.
-            let has_new_tasks = step.action == Action::New
-                || matches!(
-                    step.how,
-                    Some(UpdateStrategy::Replaced | UpdateStrategy::Restored)
-                );
-            if is_service(&one.job) && (has_new_tasks || step.problem.is_some()) {
-                services.push(done.job.as_str());
-            }
-        }
-        self.deployer.watch(&services).await
+            self.deployer.watch(&services).await
+        })
     }
 
     /// Leaves an unchanged job alone. An unfinished update to it is awaited, and a paused one is an error.

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use starling_api::text::plain;
 use starling_api::{ClientError, DeployEvent, DeployEventKind, NodeState, NodeView};
 use starling_content::Packed;
@@ -173,13 +174,19 @@ impl Source {
 
     /// Expands the jobs that run once per node, finds the versions of their secrets, and reports the warnings that
     /// depend on the cluster. It changes nothing in the cluster.
-    pub async fn fit_to_cluster(&mut self, deployer: Deployer<'_>) -> Result<(), DeployError> {
-        self.fit(deployer, false).await
+    pub fn fit_to_cluster<'f>(
+        &'f mut self,
+        deployer: Deployer<'f>,
+    ) -> BoxFuture<'f, Result<(), DeployError>> {
+        Box::pin(async move { self.fit(deployer, false).await })
     }
 
     /// Like [`Self::fit_to_cluster`], but also stores the file's secrets, so that its jobs can be submitted.
-    pub async fn fit_and_store(&mut self, deployer: Deployer<'_>) -> Result<(), DeployError> {
-        self.fit(deployer, true).await
+    pub fn fit_and_store<'f>(
+        &'f mut self,
+        deployer: Deployer<'f>,
+    ) -> BoxFuture<'f, Result<(), DeployError>> {
+        Box::pin(async move { self.fit(deployer, true).await })
     }
 
     async fn fit(&mut self, deployer: Deployer<'_>, stores: bool) -> Result<(), DeployError> {

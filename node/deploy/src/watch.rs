@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use starling_api::text::plain;
 use starling_api::{
@@ -81,22 +82,24 @@ fn settle_time(job: &JobDetail) -> Duration {
 impl Deployer<'_> {
     /// Watches services for a moment, and fails if any of them crashes repeatedly. A service that cannot be placed
     /// yet causes only a message.
-    pub async fn watch(&self, jobs: &[&str]) -> Result<(), DeployError> {
-        let mut reports = Vec::new();
-        for batch in jobs.chunks(CONCURRENT_WATCHES) {
-            let watches = join_all(batch.iter().map(|job| self.watch_one(job)));
-            for (job, outcome) in batch.iter().zip(watches.await) {
-                match outcome {
-                    Ok(report) => reports.extend(report),
-                    // The job is submitted, so the deployment has not failed.
-                    Err(error) => self.warn(&format!("cannot watch job {job}: {error}")),
+    pub fn watch<'f>(&'f self, jobs: &'f [&'f str]) -> BoxFuture<'f, Result<(), DeployError>> {
+        Box::pin(async move {
+            let mut reports = Vec::new();
+            for batch in jobs.chunks(CONCURRENT_WATCHES) {
+                let watches = join_all(batch.iter().map(|job| self.watch_one(job)));
+                for (job, outcome) in batch.iter().zip(watches.await) {
+                    match outcome {
+                        Ok(report) => reports.extend(report),
+                        // The job is submitted, so the deployment has not failed.
+                        Err(error) => self.warn(&format!("cannot watch job {job}: {error}")),
+                    }
                 }
             }
-        }
-        if reports.is_empty() {
-            return Ok(());
-        }
-        Err(DeployError::Other(reports.join("\n")))
+            if reports.is_empty() {
+                return Ok(());
+            }
+            Err(DeployError::Other(reports.join("\n")))
+        })
     }
 
     /// Returns the crash report of a service, if it crashes.
@@ -175,43 +178,45 @@ impl Deployer<'_> {
     }
 
     /// Waits for an update to complete and reports its progress. Fails if it is paused or rolled back.
-    pub async fn follow(&self, job: &str) -> Result<(), DeployError> {
-        let mut last_ready = None;
-        loop {
-            let now = self.client.job_summary(job).await?;
-            let Some(update) = &now.update else {
-                return Ok(());
-            };
-            let name = plain(if now.name.is_empty() { job } else { &now.name });
-            let reason = || match &update.reason {
-                Some(reason) => plain(reason),
-                None => format!("see `starling events --job {job}`"),
-            };
-            match update.state {
-                UpdateState::Complete => return Ok(()),
-                UpdateState::TakenBack => {
-                    return Err(DeployError::Other(format!(
-                        "the update of {name} was rolled back, and {} keeps running: {}",
-                        update.replaces,
-                        reason()
-                    )));
-                }
-                UpdateState::Paused => {
-                    return Err(DeployError::Other(format!(
-                        "the update of {name} is paused with tasks of both versions: {}; undo it with `starling rollback {job}`",
-                        reason()
-                    )));
-                }
-                UpdateState::UnderWay => {
-                    if last_ready.replace(update.ready) != Some(update.ready) {
-                        let (ready, count) = (update.ready, now.count);
-                        self.note(&format!(
-                            "updating {name}: {ready} of {count} new tasks ready"
-                        ));
+    pub fn follow<'f>(&'f self, job: &'f str) -> BoxFuture<'f, Result<(), DeployError>> {
+        Box::pin(async move {
+            let mut last_ready = None;
+            loop {
+                let now = self.client.job_summary(job).await?;
+                let Some(update) = &now.update else {
+                    return Ok(());
+                };
+                let name = plain(if now.name.is_empty() { job } else { &now.name });
+                let reason = || match &update.reason {
+                    Some(reason) => plain(reason),
+                    None => format!("see `starling events --job {job}`"),
+                };
+                match update.state {
+                    UpdateState::Complete => return Ok(()),
+                    UpdateState::TakenBack => {
+                        return Err(DeployError::Other(format!(
+                            "the update of {name} was rolled back, and {} keeps running: {}",
+                            update.replaces,
+                            reason()
+                        )));
+                    }
+                    UpdateState::Paused => {
+                        return Err(DeployError::Other(format!(
+                            "the update of {name} is paused with tasks of both versions: {}; undo it with `starling rollback {job}`",
+                            reason()
+                        )));
+                    }
+                    UpdateState::UnderWay => {
+                        if last_ready.replace(update.ready) != Some(update.ready) {
+                            let (ready, count) = (update.ready, now.count);
+                            self.note(&format!(
+                                "updating {name}: {ready} of {count} new tasks ready"
+                            ));
+                        }
                     }
                 }
+                sleep(POLL_INTERVAL).await;
             }
-            sleep(POLL_INTERVAL).await;
-        }
+        })
     }
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use hyper_util::service::TowerToHyperService;
 use rustix::fs::Mode;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
@@ -20,6 +21,7 @@ use tokio_util::task::TaskTracker;
 use crate::backend::Backend;
 use crate::connection::Server;
 use crate::deployments::Deployments;
+use crate::erased::ErasedBackend;
 use crate::error::HttpError;
 use crate::guard::Secret;
 use crate::router::router;
@@ -145,70 +147,81 @@ impl Listeners {
 
     /// Like [`Self::serve`], with the users, the node's role and the audit log of `authority`.
     #[doc(hidden)]
-    pub async fn serve_users<B: Backend>(
-        mut self,
+    pub fn serve_users<B: Backend>(
+        self,
         backend: Arc<B>,
         authority: Option<Arc<dyn Authority>>,
         stop: CancellationToken,
-    ) {
-        let secret = Secret::default();
-        if let Some(tcp) = &self.tcp {
-            secret.0.get_or_init(|| Arc::clone(&tcp.token));
-        }
-        let (web_ui, mut asked) = mpsc::channel(WEB_UI_QUEUE);
-        let app = App {
-            backend,
-            web_ui: WebUiListener(web_ui),
-            deployments: Arc::new(Deployments::new(Client::unix(&self.socket))),
-            stop: stop.clone(),
-            secret: secret.clone(),
-            authority: authority.clone(),
-            host_names: self.host_names.as_slice().into(),
-        };
-        let server = Server {
-            service: TowerToHyperService::new(router(app)),
-            authority,
-            certificates: self.certificates.take(),
-            stop: stop.clone(),
-        };
-        let [unix_permits, tcp_permits] =
-            [(); 2].map(|()| Arc::new(Semaphore::new(MAX_CONNECTIONS)));
-        let connections = TaskTracker::new();
-        loop {
-            let unix = async { Ok(Accepted::Unix(self.unix.accept().await?.0)) };
-            let accepted = tokio::select! {
-                () = stop.cancelled() => break,
-                accepted = admit(&unix_permits, unix) => accepted,
-                accepted = admit(&tcp_permits, accept(self.tcp.as_ref())) => accepted,
-                Some(answer) = asked.recv() => {
-                    // The client may have disconnected.
-                    let _ = answer.send(self.page(&secret).await);
-                    continue;
-                }
+    ) -> BoxFuture<'static, ()> {
+        self.serve_erased(backend, authority, stop)
+    }
+
+    fn serve_erased(
+        mut self,
+        backend: Arc<dyn ErasedBackend>,
+        authority: Option<Arc<dyn Authority>>,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let secret = Secret::default();
+            if let Some(tcp) = &self.tcp {
+                secret.0.get_or_init(|| Arc::clone(&tcp.token));
+            }
+            let (web_ui, mut asked) = mpsc::channel(WEB_UI_QUEUE);
+            let app = App {
+                backend,
+                web_ui: WebUiListener(web_ui),
+                deployments: Arc::new(Deployments::new(Client::unix(&self.socket))),
+                stop: stop.clone(),
+                secret: secret.clone(),
+                authority: authority.clone(),
+                host_names: self.host_names.as_slice().into(),
             };
-            let ((accepted, permit), server) = match accepted {
-                Ok(accepted) => (accepted, server.clone()),
-                Err(error) => {
-                    // Out of file descriptors, or the client has disconnected.
-                    tracing::debug!(%error, "accepting an API connection failed");
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                    continue;
-                }
+            let server = Server {
+                service: TowerToHyperService::new(router(app)),
+                authority,
+                certificates: self.certificates.take(),
+                stop: stop.clone(),
             };
-            connections.spawn(async move {
-                let _permit = permit;
-                let served = match accepted {
-                    Accepted::Unix(stream) => server.serve_unix(stream).await,
-                    Accepted::Tcp(stream) => Box::pin(server.serve_tcp(stream)).await,
+            let [unix_permits, tcp_permits] =
+                [(); 2].map(|()| Arc::new(Semaphore::new(MAX_CONNECTIONS)));
+            let connections = TaskTracker::new();
+            loop {
+                let unix = async { Ok(Accepted::Unix(self.unix.accept().await?.0)) };
+                let accepted = tokio::select! {
+                    () = stop.cancelled() => break,
+                    accepted = admit(&unix_permits, unix) => accepted,
+                    accepted = admit(&tcp_permits, accept(self.tcp.as_ref())) => accepted,
+                    Some(answer) = asked.recv() => {
+                        // The client may have disconnected.
+                        let _ = answer.send(self.page(&secret).await);
+                        continue;
+                    }
                 };
-                if let Err(error) = served {
-                    tracing::debug!(%error, "API connection failed");
-                }
-            });
-        }
-        connections.close();
-        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, connections.wait()).await;
-        let _ = std::fs::remove_file(&self.socket);
+                let ((accepted, permit), server) = match accepted {
+                    Ok(accepted) => (accepted, server.clone()),
+                    Err(error) => {
+                        // Out of file descriptors, or the client has disconnected.
+                        tracing::debug!(%error, "accepting an API connection failed");
+                        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                        continue;
+                    }
+                };
+                connections.spawn(async move {
+                    let _permit = permit;
+                    let served = match accepted {
+                        Accepted::Unix(stream) => server.serve_unix(stream).await,
+                        Accepted::Tcp(stream) => Box::pin(server.serve_tcp(stream)).await,
+                    };
+                    if let Err(error) = served {
+                        tracing::debug!(%error, "API connection failed");
+                    }
+                });
+            }
+            connections.close();
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, connections.wait()).await;
+            let _ = std::fs::remove_file(&self.socket);
+        })
     }
 
     /// Returns the address of the web UI, opening a TCP listener if there is none.

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use rustls::ServerConfig;
 use rustls::crypto::ring;
 use starling_secrets::SealingKey;
@@ -175,41 +176,46 @@ impl IngressListeners {
     }
 
     /// Serves clients until the daemon stops.
-    pub async fn serve(self, local: LocalNode, stop: CancellationToken) {
-        let ingress = self.ingress;
-        local.services.follow_as_ingress();
-        let manager = CertificateManager::new(
-            ingress.clone(),
-            local.clone(),
-            self.dir.clone(),
-            self.own,
-            self.authority,
-        );
-        let _keeps = AbortOnDropHandle::new(tokio::spawn(manager.run()));
-        let provided =
-            crate::certificates::provided::follow(ingress.certificates().clone(), local.clone());
-        let _follows = AbortOnDropHandle::new(tokio::spawn(provided));
-        let server = Arc::new(Server {
-            clients: ingress.0.clients.clone(),
-            streams: ClientLimits::default(),
-            handler: Handler {
-                site: Published::new(ingress, local, self.dir),
-                trusted_proxies: self.trusted_proxies,
-                https_port: self.https_port,
-                passwords: Passwords::default(),
-                pool: Pool::default(),
-            },
-            stop,
-            open: TaskTracker::new(),
-        });
-        let recorder = Arc::clone(&server);
-        let record = async move { recorder.handler.site.record().await };
-        let _records = AbortOnDropHandle::new(tokio::spawn(record));
-        let _expires = AbortOnDropHandle::new(tokio::spawn(server.handler.pool.clone().expire()));
-        tokio::join!(
-            Arc::clone(&server).serve(self.plain, None),
-            Arc::clone(&server).serve(self.secure, Some(self.tls)),
-        );
-        server.end().await;
+    pub fn serve(self, local: LocalNode, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let ingress = self.ingress;
+            local.services.follow_as_ingress();
+            let manager = CertificateManager::new(
+                ingress.clone(),
+                local.clone(),
+                self.dir.clone(),
+                self.own,
+                self.authority,
+            );
+            let _keeps = AbortOnDropHandle::new(tokio::spawn(manager.run()));
+            let provided = crate::certificates::provided::follow(
+                ingress.certificates().clone(),
+                local.clone(),
+            );
+            let _follows = AbortOnDropHandle::new(tokio::spawn(provided));
+            let server = Arc::new(Server {
+                clients: ingress.0.clients.clone(),
+                streams: ClientLimits::default(),
+                handler: Handler {
+                    site: Published::new(ingress, local, self.dir),
+                    trusted_proxies: self.trusted_proxies,
+                    https_port: self.https_port,
+                    passwords: Passwords::default(),
+                    pool: Pool::default(),
+                },
+                stop,
+                open: TaskTracker::new(),
+            });
+            let recorder = Arc::clone(&server);
+            let record = async move { recorder.handler.site.record().await };
+            let _records = AbortOnDropHandle::new(tokio::spawn(record));
+            let _expires =
+                AbortOnDropHandle::new(tokio::spawn(server.handler.pool.clone().expire()));
+            tokio::join!(
+                Arc::clone(&server).serve(self.plain, None),
+                Arc::clone(&server).serve(self.secure, Some(self.tls)),
+            );
+            server.end().await;
+        })
     }
 }

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use sha2::{Digest as _, Sha256};
 use starling_api::{Event, EventKind, ItemStream, JobCondition, NodeState, NodeView};
@@ -28,17 +29,19 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DEFERRED: usize = 100;
 
 /// Watches the cluster until the daemon exits.
-pub async fn watch(cluster: Cluster, targets: Vec<Target>, delay: Duration) {
-    let channels = targets.iter().map(|target| {
-        let (sender, incoming) = mpsc::channel(outbox::CAPACITY);
-        (sender, outbox::deliver(target, incoming))
-    });
-    let (outboxes, deliveries): (Vec<_>, Vec<_>) = channels.unzip();
-    tokio::join!(
-        report_job_health(&cluster, delay),
-        notify(&cluster, &outboxes, delay),
-        join_all(deliveries)
-    );
+pub fn watch(cluster: Cluster, targets: Vec<Target>, delay: Duration) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let channels = targets.iter().map(|target| {
+            let (sender, incoming) = mpsc::channel(outbox::CAPACITY);
+            (sender, outbox::deliver(target, incoming))
+        });
+        let (outboxes, deliveries): (Vec<_>, Vec<_>) = channels.unzip();
+        tokio::join!(
+            report_job_health(&cluster, delay),
+            notify(&cluster, &outboxes, delay),
+            join_all(deliveries)
+        );
+    })
 }
 
 /// Publishes lasting changes in the health of the jobs that this node acts for, as events.

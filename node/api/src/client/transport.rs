@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
@@ -78,18 +79,20 @@ impl Client {
     }
 
     /// Sends a request and returns the complete body of a successful response.
-    pub(super) async fn exchange_whole(
-        &self,
+    pub(super) fn exchange_whole<'f>(
+        &'f self,
         method: Method,
-        path: &str,
+        path: &'f str,
         body: Bytes,
-    ) -> Result<Bytes, ClientError> {
-        let (response, link) = self.send(method, path, body).await?;
-        let body = self.body_of(response).await;
-        if !matches!(body, Err(ClientError::Broken { .. })) {
-            *self.idle.lock().await = Some(link);
-        }
-        body
+    ) -> BoxFuture<'f, Result<Bytes, ClientError>> {
+        Box::pin(async move {
+            let (response, link) = self.send(method, path, body).await?;
+            let body = self.body_of(response).await;
+            if !matches!(body, Err(ClientError::Broken { .. })) {
+                *self.idle.lock().await = Some(link);
+            }
+            body
+        })
     }
 
     /// Sends a GET request on a new connection, which stays with the caller.
@@ -150,30 +153,32 @@ impl Client {
 
     /// Sends a request and waits for the response headers. If the daemon has closed the idle connection, the request is
     /// retried on a new one, provided that it was never sent or is a GET.
-    async fn send(
-        &self,
+    fn send<'f>(
+        &'f self,
         method: Method,
-        path: &str,
+        path: &'f str,
         body: Bytes,
-    ) -> Result<(Response<Incoming>, Link), ClientError> {
-        let idle = self.idle.lock().await.take();
-        if let Some(mut link) = idle
-            && link.sender.ready().await.is_ok()
-        {
+    ) -> BoxFuture<'f, Result<(Response<Incoming>, Link), ClientError>> {
+        Box::pin(async move {
+            let idle = self.idle.lock().await.take();
+            if let Some(mut link) = idle
+                && link.sender.ready().await.is_ok()
+            {
+                let request = self.request(&link, &method, path, &body)?;
+                match self.exchange(&mut link, request).await {
+                    Ok(response) => return Ok((response, link)),
+                    Err(SendError::Unsent(_)) => {}
+                    Err(SendError::Disconnected(_)) if method == Method::GET => {}
+                    Err(failed) => return Err(self.broken(failed.problem())),
+                }
+            }
+            let mut link = self.dial().await?;
             let request = self.request(&link, &method, path, &body)?;
             match self.exchange(&mut link, request).await {
-                Ok(response) => return Ok((response, link)),
-                Err(SendError::Unsent(_)) => {}
-                Err(SendError::Disconnected(_)) if method == Method::GET => {}
-                Err(failed) => return Err(self.broken(failed.problem())),
+                Ok(response) => Ok((response, link)),
+                Err(failed) => Err(self.broken(failed.problem())),
             }
-        }
-        let mut link = self.dial().await?;
-        let request = self.request(&link, &method, path, &body)?;
-        match self.exchange(&mut link, request).await {
-            Ok(response) => Ok((response, link)),
-            Err(failed) => Err(self.broken(failed.problem())),
-        }
+        })
     }
 
     /// Sends a request on `link` and waits for the response headers.

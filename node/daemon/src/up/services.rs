@@ -1,7 +1,6 @@
 //! The parts of a running daemon: they start together, run until the node leaves, and stop in order.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use rand::SeedableRng;
@@ -333,11 +332,7 @@ impl Services {
         let others = looking.into_iter().chain(others).collect();
         let visited = cluster.local.for_ingress();
         let doors = doors.map(|doors| tokio::spawn(doors.serve(visited, stop.clone())));
-        let http = tokio::spawn(listeners.serve_users(
-            Arc::new(cluster),
-            Some(Arc::new(users)),
-            stop.clone(),
-        ));
+        let http = tokio::spawn(cluster.serve_api(listeners, users, stop.clone()));
         Self {
             stop,
             http,

@@ -15,7 +15,7 @@ use super::{Authority, problem_type};
 struct StoredAccount {
     #[serde(flatten)]
     credentials: AccountCredentials,
-    /// The contact address that the CA has. Versions up to 0.3.0 did not store it.
+    /// The contact address that the CA has. Versions before 0.3.0 did not store it.
     #[serde(default)]
     contact: Option<String>,
 }

@@ -1,8 +1,10 @@
 //! The HTTP server's backend. Any node serves requests for the whole cluster.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use starling_api::{
     AllocationsView, Answer, ApiError, ArchiveProgress, Change, Changed, ClassView, CopyVolume,
     Drain, EstimateView, Event, ExecInput, ExecOutput, ExecRequest, ExportVolume, FaultRequest,
@@ -20,15 +22,29 @@ use starling_core::convert::{classes, runs, views, volumes};
 use starling_core::peer::{self, PeerRequest, items};
 use starling_engine::Target;
 use starling_http::backend::OfferAnswer;
-use starling_http::{Backend, JobRef, LogsOf, StopTarget, TaskRef, VolumeChange};
+use starling_http::{Backend, JobRef, Listeners, LogsOf, StopTarget, TaskRef, VolumeChange};
+use starling_trust::users::Users;
 use starling_wire::{JobSpec, NodeId};
 use tokio_stream::StreamExt;
+use tokio_util::sync::CancellationToken;
 
 use super::gather::{Gather, retained_events};
 use super::job_logs::{parse, unreachable};
 use super::{Cluster, Owner};
 use starling_core::convert::merge_jobs::merge_jobs_by_owner;
 use starling_core::convert::partitions::{PartitionReport, partitions};
+
+impl Cluster {
+    /// Serves the HTTP API. A caller of the generic [`Listeners::serve_users`] would compile this package again.
+    pub fn serve_api(
+        self,
+        listeners: Listeners,
+        users: Users,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        listeners.serve_users(Arc::new(self), Some(Arc::new(users)), stop)
+    }
+}
 
 impl Backend for Cluster {
     async fn submit(&self, mut spec: JobSpec) -> Result<Submitted, ApiError> {

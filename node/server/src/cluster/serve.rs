@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream;
 use starling_api::{
     ApiError, Drain, EventKind, ExecOutput, ItemStream, JobSummary, NodeRef, Stopped, TaskView,
@@ -34,32 +35,37 @@ const FAULT_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 const PIECE: usize = 256 * 1024;
 
 /// Serves calls until the channel closes. Each runs in its own Tokio task; the network layer limits their number.
-pub async fn serve(
+pub fn serve(
     local: NodeService,
     contents: Contents,
     mut calls: mpsc::Receiver<IncomingCall>,
-) {
-    while let Some(call) = calls.recv().await {
-        let (local, contents) = (local.clone(), contents.clone());
-        tokio::spawn(async move {
-            let mut reply = call.reply;
-            match codec::decode_shared::<PeerRequest>(&call.request, MAX_REQUEST) {
-                Ok(request) if local.faults.silences(call.from) && !request.is_fault_control() => {
-                    // Let the caller wait, as it would for an unreachable node.
-                    let _ = tokio::time::timeout(FAULT_SILENCE_TIMEOUT, reply.caller_gone()).await;
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        while let Some(call) = calls.recv().await {
+            let (local, contents) = (local.clone(), contents.clone());
+            tokio::spawn(async move {
+                let mut reply = call.reply;
+                match codec::decode_shared::<PeerRequest>(&call.request, MAX_REQUEST) {
+                    Ok(request)
+                        if local.faults.silences(call.from) && !request.is_fault_control() =>
+                    {
+                        // Let the caller wait, as it would for an unreachable node.
+                        let _ =
+                            tokio::time::timeout(FAULT_SILENCE_TIMEOUT, reply.caller_gone()).await;
+                    }
+                    Ok(request) => authorise(&local, &contents, call.from, request, reply).await,
+                    Err(error) => {
+                        tracing::debug!(from = %call.from.short(), %error, "cannot decode a peer request");
+                        let error = ApiError::new(
+                            codes::BAD_REQUEST,
+                            "the node does not understand the request; it may run a different version",
+                        );
+                        respond::<()>(reply, &Err(error)).await;
+                    }
                 }
-                Ok(request) => authorise(&local, &contents, call.from, request, reply).await,
-                Err(error) => {
-                    tracing::debug!(from = %call.from.short(), %error, "cannot decode a peer request");
-                    let error = ApiError::new(
-                        codes::BAD_REQUEST,
-                        "the node does not understand the request; it may run a different version",
-                    );
-                    respond::<()>(reply, &Err(error)).await;
-                }
-            }
-        });
-    }
+            });
+        }
+    })
 }
 
 /// Serves a request for as long as the caller is permitted to make it.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use starling_engine::Engine;
 use starling_wire::{Digest, JobFile, JobId, JobSpec, Restart};
 use tokio::time::Instant;
@@ -18,65 +19,71 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Pins needed content and fetches the missing files of owned jobs. Never returns.
-pub async fn keep(contents: Contents) {
-    let mut not_before: BTreeMap<JobId, Instant> = BTreeMap::new();
-    loop {
-        if let Ok((mut pins, owned)) = contents.shared.local.read(needed).await {
-            let shared = &contents.shared;
-            pins.extend(shared.results.retained(shared.clock.now()));
-            contents.store().pin(pins);
-            not_before.retain(|job, at| owned.contains_key(job) && *at > Instant::now());
-            for (job, files) in owned {
-                if not_before.contains_key(&job) {
-                    continue;
-                }
-                for file in files {
-                    if let Err(error) = contents.fetch(file.hash, &Label::of(job, &file.dest)).await
-                    {
-                        tracing::warn!(%job, "cannot fetch the files of an owned job: {error}");
-                        not_before.insert(job, Instant::now() + RETRY_DELAY);
-                        break;
+pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut not_before: BTreeMap<JobId, Instant> = BTreeMap::new();
+        loop {
+            if let Ok((mut pins, owned)) = contents.shared.local.read(needed).await {
+                let shared = &contents.shared;
+                pins.extend(shared.results.retained(shared.clock.now()));
+                contents.store().pin(pins);
+                not_before.retain(|job, at| owned.contains_key(job) && *at > Instant::now());
+                for (job, files) in owned {
+                    if not_before.contains_key(&job) {
+                        continue;
+                    }
+                    for file in files {
+                        if let Err(error) =
+                            contents.fetch(file.hash, &Label::of(job, &file.dest)).await
+                        {
+                            tracing::warn!(%job, "cannot fetch the files of an owned job: {error}");
+                            not_before.insert(job, Instant::now() + RETRY_DELAY);
+                            break;
+                        }
                     }
                 }
             }
+            if let Ok(inputs) = contents.shared.local.read(inputs_for_retry).await {
+                contents.store().retain(inputs);
+            }
+            drop(contents.shared.items.trim());
+            let store = contents.store().clone();
+            // Fails only when the Tokio runtime shuts down.
+            let _ = tokio::task::spawn_blocking(move || store.sweep_whole()).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        if let Ok(inputs) = contents.shared.local.read(inputs_for_retry).await {
-            contents.store().retain(inputs);
-        }
-        drop(contents.shared.items.trim());
-        let store = contents.store().clone();
-        // Fails only when the Tokio runtime shuts down.
-        let _ = tokio::task::spawn_blocking(move || store.sweep_whole()).await;
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    })
 }
 
 /// Copies to this node the recorded images of the services and schedules that it owns. An image that no registry has
 /// would otherwise be lost with the node that built it, and its job could not fail over.
-pub async fn keep_images(contents: Contents) {
-    // The time of each job's next attempt; none after a success.
-    let mut attempts: BTreeMap<JobId, Option<Instant>> = BTreeMap::new();
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let Ok(jobs) = contents.shared.local.read(with_recorded_images).await else {
-            continue;
-        };
-        attempts
-            .retain(|job, at| jobs.contains_key(job) && at.is_none_or(|at| at > Instant::now()));
-        for (job, spec) in jobs {
-            if attempts.contains_key(&job) {
+pub fn keep_images(contents: Contents) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        // The time of each job's next attempt; none after a success.
+        let mut attempts: BTreeMap<JobId, Option<Instant>> = BTreeMap::new();
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let Ok(jobs) = contents.shared.local.read(with_recorded_images).await else {
                 continue;
+            };
+            attempts.retain(|job, at| {
+                jobs.contains_key(job) && at.is_none_or(|at| at > Instant::now())
+            });
+            for (job, spec) in jobs {
+                if attempts.contains_key(&job) {
+                    continue;
+                }
+                let mut result = Ok(());
+                for container in spec.containers().collect::<Vec<_>>() {
+                    result = result.and(contents.containers().prefetch(container, job).await);
+                }
+                if let Err(error) = &result {
+                    tracing::debug!(%job, %error, "cannot copy the job's image to this owner");
+                }
+                attempts.insert(job, result.err().map(|_| Instant::now() + RETRY_DELAY));
             }
-            let mut result = Ok(());
-            for container in spec.containers().collect::<Vec<_>>() {
-                result = result.and(contents.containers().prefetch(container, job).await);
-            }
-            if let Err(error) = &result {
-                tracing::debug!(%job, %error, "cannot copy the job's image to this owner");
-            }
-            attempts.insert(job, result.err().map(|_| Instant::now() + RETRY_DELAY));
         }
-    }
+    })
 }
 
 fn with_recorded_images(engine: &Engine) -> BTreeMap<JobId, Arc<JobSpec>> {

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use starling_core::clock::Clock;
 use starling_core::convert::views;
 use starling_core::handle::{EventLog, Request};
@@ -136,28 +137,30 @@ impl Driver {
 
     /// Runs until the node has left the cluster or the daemon is asked to exit. Then flushes the journal and shuts down
     /// the network.
-    pub async fn run(mut self) -> ExitCode {
-        let mut code = ExitCode::SUCCESS;
-        while !self.left && !self.exiting {
-            self.parts.links.wait_while_paused().await;
-            let mut fx = Effects::default();
-            self.wait(&mut fx).await;
-            self.drain_inputs(&mut fx);
-            let now = self.parts.clock.now();
-            self.parts.engine.tick(now, &mut fx);
-            self.execute(fx);
-            self.write();
-            if self.parts.journal.is_overfull() {
-                tracing::error!(
-                    "disk writes have failed for so long that unsaved changes exceed the memory limit; exiting, \
+    pub fn run(mut self) -> BoxFuture<'static, ExitCode> {
+        Box::pin(async move {
+            let mut code = ExitCode::SUCCESS;
+            while !self.left && !self.exiting {
+                self.parts.links.wait_while_paused().await;
+                let mut fx = Effects::default();
+                self.wait(&mut fx).await;
+                self.drain_inputs(&mut fx);
+                let now = self.parts.clock.now();
+                self.parts.engine.tick(now, &mut fx);
+                self.execute(fx);
+                self.write();
+                if self.parts.journal.is_overfull() {
+                    tracing::error!(
+                        "disk writes have failed for so long that unsaved changes exceed the memory limit; exiting, \
                      tasks keep running. Repair the disk and restart the daemon"
-                );
-                self.exiting = true;
-                code = ExitCode::FAILURE;
+                    );
+                    self.exiting = true;
+                    code = ExitCode::FAILURE;
+                }
             }
-        }
-        self.finish().await;
-        code
+            self.finish().await;
+            code
+        })
     }
 
     /// Waits for the next input or deadline, and handles one input.
