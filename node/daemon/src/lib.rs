@@ -1,9 +1,11 @@
-//! The `starling` program as a library: [`main`], and re-exports of the parts that tests and other programs use.
+//! Starling, a masterless cluster scheduler. To use a cluster from Rust, start with [`client`]. The other items are the
+//! `starling` program as a library, and helpers for tests.
 
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 
 pub mod cli;
+pub mod client;
 mod demo;
 mod internal_commands;
 mod service;
