@@ -180,7 +180,7 @@ fn a_store_to_a_dirty_mapped_page_is_seen() {
     let mut python = Command::new("python3");
     python.args(["-c", script]).arg(bench.at("mapped"));
     let Ok(mut writer) = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn() else {
-        return eprintln!("SKIPPED: python3 is not installed");
+        return starling_testing::skipped("python3 is not installed");
     };
     let mut done = BufReader::new(writer.stdout.take().unwrap()).lines();
     let mut store = |value: u8| {

@@ -1,5 +1,5 @@
 //! The lease rules for one task, on both the owner's and the host's side. The state is minimal, so that a model checker
-//! can explore all of it (`tests/model.rs`).
+//! can explore all of it (`tests/standalone/model.rs`).
 //!
 //! An owner grants a task to one placement at a time, and never to one older than an earlier grant. A host counts a
 //! lease from before its request, and needs grants from a majority of the owners, which never change. Two hosts could

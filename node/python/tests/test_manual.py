@@ -48,7 +48,7 @@ def test_example(shared, tmp_path, code, expected):
 @pytest.mark.long
 def test_rays_autoscaler(fleet):
     if [name for _, name in socket.if_nameindex() if psutil.net_if_stats()[name].isup] != ["lo"]:
-        assert not os.environ.get("STARLING_NEED_NETNS")
+        assert not os.environ.get("STARLING_NO_SKIPS")
         pytest.skip("Ray uses fixed ports on all interfaces, so it needs the network namespace of `.ci/python long`")
     client = fleet.start(2).client
     # Ray's socket paths must be short.

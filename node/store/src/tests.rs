@@ -264,7 +264,7 @@ async fn a_full_disk_is_reported_and_recovered_from() {
         .stderr(Stdio::null())
         .status();
     if !mounted.is_ok_and(|status| status.success()) {
-        println!("skipped: a small file system can only be mounted as root");
+        starling_testing::skipped("a small file system can only be mounted as root");
         return;
     }
     let path = mount.path().join(crate::FILE);

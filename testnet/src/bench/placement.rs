@@ -37,9 +37,6 @@ use crate::commands::{FAILED, threads, wrong};
 /// The row that `bench learning` runs.
 const LEARNING: &str = "learning";
 
-/// Default directory of the measured data sets.
-const DATA: &str = "../shared/data";
-
 /// Options of the placement benchmark.
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -59,7 +56,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..=100_000))]
     nodes: Option<u32>,
     /// Directory of measured data sets; without it, rows that need them are skipped
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", env = "STARLING_DATA")]
     data: Option<PathBuf>,
     /// Also write the results to FILE as JSON
     #[arg(long, value_name = "FILE")]
@@ -110,17 +107,15 @@ pub(crate) fn main(args: &Args) -> ExitCode {
     }
 }
 
-/// The directory of measured data sets: the one from `--data`, or else the default if it exists.
+/// Checks the directory of measured data sets.
 pub(super) fn data_directory(given: Option<&Path>) -> Result<Option<&Path>, String> {
-    let data = given.unwrap_or_else(|| Path::new(DATA));
-    let data = data.is_dir().then_some(data);
-    if let (Some(given), None) = (given, data) {
+    if let Some(given) = given.filter(|dir| !dir.is_dir()) {
         let given = given.display();
         return Err(format!(
             "--data: {given} is not a directory; specify one that contains dev/ and traces/"
         ));
     }
-    Ok(data)
+    Ok(given)
 }
 
 fn run(args: &Args) -> Result<ExitCode, String> {

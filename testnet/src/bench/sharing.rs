@@ -50,7 +50,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u32,
     /// Directory of measured data sets; without it, the part `alibaba` is skipped
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", env = "STARLING_DATA")]
     data: Option<PathBuf>,
     /// Also write the results to FILE as JSON
     #[arg(long, value_name = "FILE")]

@@ -65,7 +65,7 @@ pub(crate) struct Args {
     #[arg(long)]
     tune: bool,
     /// Directory of measured data sets; without it, the inputs are generated
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", env = "STARLING_DATA")]
     data: Option<PathBuf>,
     /// Also write the results to FILE as JSON
     #[arg(long, value_name = "FILE")]

@@ -1,6 +1,6 @@
 //! Tests of the input files and predictions of `learn`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::*;
 
@@ -98,12 +98,9 @@ fn duplicates_are_averaged_and_line_order_is_irrelevant() {
 
 #[test]
 fn learned_model_beats_additive_on_measured_data() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/data");
-    let dir = std::env::var_os("STARLING_DATA").map_or(dir, PathBuf::from);
-    if !dir.is_dir() {
-        println!("skipped: no measured data; set STARLING_DATA to its directory");
+    let Some(dir) = starling_testing::path_from("STARLING_DATA") else {
         return;
-    }
+    };
     let report = eval::run(&dir, 1, Some("miso"), &|_| {}).unwrap();
     let of = |model: &str| {
         let row = report

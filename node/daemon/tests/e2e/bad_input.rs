@@ -5,8 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::world::{
-    CommandResult, World, finish_within, is_root, nothing_runs_in, skipped, starling, start,
-    temp_dir,
+    CommandResult, World, finish_within, is_root, nothing_runs_in, starling, start, temp_dir,
 };
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -196,9 +195,8 @@ async fn a_directory_that_cannot_be_used_is_named() {
         let error = up(&dir, &[]).await.fails(1);
         assert!(error.contains(dir.to_str().unwrap()), "{error}");
     }
-    if is_root() {
-        skipped("root ignores directory permissions");
-    } else {
+    // Root ignores directory permissions.
+    if !is_root() {
         use std::os::unix::fs::PermissionsExt;
         let dir = directory.path().join("closed");
         fs::create_dir(&dir).unwrap();

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
+use starling_testing::has_programs;
 
 use crate::world::SOON;
 
@@ -40,15 +41,9 @@ impl Drop for Browser {
 }
 
 impl Browser {
-    /// Whether Chromium is installed. Panics if it is missing and `STARLING_NEED_BROWSER` is set.
+    /// Whether Chromium is installed. If not, the test is skipped.
     pub(crate) fn is_installed() -> bool {
-        let found = Command::new("chromium").arg("--version").output().is_ok();
-        let needed = std::env::var_os("STARLING_NEED_BROWSER").is_some();
-        assert!(found || !needed, "`chromium` is not installed");
-        if !found {
-            eprintln!("skipped: `chromium` is not installed");
-        }
-        found
+        has_programs(&["chromium"])
     }
 
     pub(crate) fn open() -> Self {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use starling_api::{EventKind, EventQuery, NodeState};
 
+use crate::needs::{Part, need};
 use crate::world::{SOON, World, all_succeeded_once};
 
 #[tokio::test]
@@ -39,6 +40,7 @@ async fn each_of_three_nodes_accepts_two_hundred_tasks() {
 
 #[tokio::test]
 async fn a_member_paused_for_a_second_is_not_marked_dead() {
+    need(Part::FastFailureDetection);
     let world = World::of(3).await;
     let mut events = world
         .client(0)

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use starling_testing::has_programs;
+
 use crate::items::script;
 use crate::world::{SOON, World, finish, temp_dir, until, until_true};
 
@@ -194,6 +196,9 @@ async fn results_have_a_size_limit() {
 /// Files go in and out as tar archives through any node, also after the task's host has failed.
 #[tokio::test]
 async fn results_survive_their_host_and_are_served_as_tar() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let mut world = World::of(3).await;
     let dir = temp_dir();
     let curl =

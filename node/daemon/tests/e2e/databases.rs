@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use starling_api::JobRequest;
+use starling_testing::skipped;
 
-use crate::world::{World, is_root, skipped, until};
+use crate::world::{World, is_root, until};
 
 /// Maximum time to create, copy or check a database.
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
 use starling_api::{JobDetail, TaskState};
+use starling_testing::skipped;
 use tempfile::TempDir;
 
 use crate::containers::running::in_container;
 use crate::containers::runtime::Runtime;
-use crate::world::{SOON, World, is_root, program, skipped, until_true};
+use crate::world::{SOON, World, is_root, program, until_true};
 
 /// Prints the mock devices that can be read, and the assigned cards.
 const PROBE: &str = r#"for file in $DEV/*; do head -c1 $file >/dev/null 2>&1 && printf '%s ' ${file##*/}; done

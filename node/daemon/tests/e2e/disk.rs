@@ -6,9 +6,10 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use starling::disks::Disk;
+use starling_testing::skipped;
 
 use crate::world::{
-    SOON, World, all_succeeded_once, finish, is_root, program, skipped, starling, start, until,
+    SOON, World, all_succeeded_once, finish, is_root, program, starling, start, until,
 };
 
 /// A small file system, unmounted when dropped.

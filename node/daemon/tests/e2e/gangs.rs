@@ -4,12 +4,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use starling_testing::has_programs;
+
 use crate::partitions::wires;
-use crate::world::{EXE, World, all_succeeded_once, program, skipped};
+use crate::world::{EXE, World, all_succeeded_once, program};
 
 const PAGE: &str = include_str!("../../../../docs/gangs.md");
-/// If this variable is set, the test fails instead of being skipped.
-const NEEDED: &str = "STARLING_NEED_MPI";
 const NODES: usize = 3;
 /// Each rank contributes its number plus one, and prints the sum with the member that it runs in.
 const ALLREDUCE: &str = r#"
@@ -64,16 +64,8 @@ async fn write_job(dir: &Path) -> String {
 
 #[tokio::test]
 async fn open_mpi_runs_on_three_nodes_while_batch_work_competes() {
-    if program("sh", &["-c", "command -v mpicc && command -v mpirun"])
-        .await
-        .code
-        != 0
-    {
-        assert!(
-            std::env::var_os(NEEDED).is_none(),
-            "{NEEDED} is set, but Open MPI is not installed"
-        );
-        return skipped("Open MPI is not installed");
+    if !has_programs(&["mpicc", "mpirun"]) {
+        return;
     }
     let Some(wires) = wires(NODES) else { return };
     let world = World::on(&wires, NODES).await;

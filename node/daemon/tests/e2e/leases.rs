@@ -7,6 +7,7 @@ use std::path::Path;
 use rustix::process::{Pid, Signal, kill_process};
 use starling_api::{JobDetail, NodeState, TaskState};
 
+use crate::needs::{Part, need};
 use crate::world::{SOON, World, until};
 
 /// A script that appends its epoch and the time to a file until it is killed.
@@ -64,6 +65,7 @@ pub(crate) async fn submit(world: &World, script: &str) -> String {
 
 /// Injects a fault on the task's node, and asserts that the task is rescheduled once without overlap.
 async fn assert_rescheduled_once(fault: impl FnOnce(&mut World, usize)) {
+    need(Part::FastFailureDetection);
     let mut world = World::of(3).await;
     let file = world.root().join("pulse");
     let job = submit(&world, &pulse(&file)).await;
@@ -133,6 +135,7 @@ async fn a_task_stops_before_rescheduling_when_daemon_and_runner_are_paused() {
 
 #[tokio::test]
 async fn one_of_two_nodes_waits_for_a_majority_and_reports_it() {
+    need(Part::FastFailureDetection);
     let mut world = World::of(2).await;
     world.keep_address(1).await;
     let file = world.root().join("pulse");

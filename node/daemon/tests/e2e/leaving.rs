@@ -8,8 +8,11 @@ use crate::world::{SOON, World, all_succeeded_once, nothing_runs_in, until};
 async fn a_member_that_leaves_is_gone_at_once_and_its_tasks_run_elsewhere() {
     let mut world = World::of(3).await;
     world.has_address_book(2).await;
+    let gate = tempfile::NamedTempFile::new().unwrap();
+    gate.as_file().lock().unwrap();
+    let wait = ["flock", "--shared", gate.path().to_str().unwrap(), "true"];
     let job = world
-        .submit(0, &["--count", "30", "--", "sleep", "3"])
+        .submit(0, &[&["--count", "30", "--"], &wait[..]].concat())
         .await;
     world
         .job_when(0, &job, |job| {
@@ -28,6 +31,7 @@ async fn a_member_that_leaves_is_gone_at_once_and_its_tasks_run_elsewhere() {
         // The node announced its departure, so it is never suspected or marked dead.
         assert_eq!(world.state_of(at, "node-2").await, Some(NodeState::Left));
     }
+    gate.as_file().unlock().unwrap();
     let finished = world.over(1, &job).await;
     all_succeeded_once(&finished, 30);
     let there = |task: &&starling_api::TaskView| {

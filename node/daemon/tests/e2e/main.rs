@@ -57,6 +57,7 @@ mod profile;
 mod progress;
 mod released;
 mod resizing;
+mod rust_client;
 mod schedules;
 mod secrets;
 mod services;

@@ -11,6 +11,9 @@ pub(crate) enum Part {
     VirtualMachines,
     /// Measures how busy the machine is.
     Canary,
+    /// Marks a silent node as dead after about 2 s, as on a wired LAN. A daemon on a busy machine can stall for that
+    /// long. Killed daemons are detected at once in any case.
+    FastFailureDetection,
 }
 
 thread_local! {
@@ -29,6 +32,7 @@ pub(crate) fn configuration(directory: &Path) -> String {
         (Part::Containers, "no_containers = true\n"),
         (Part::VirtualMachines, "no_vms = true\n"),
         (Part::Canary, "probe_budget = 0\n"),
+        (Part::FastFailureDetection, "failure_timeout = \"15s\"\n"),
     ];
     let text: String = disabled
         .into_iter()

@@ -7,10 +7,11 @@ use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
+use starling_testing::{has_programs, path_from};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
-use crate::world::{SOON, World, program, skipped, until};
+use crate::world::{SOON, World, program, until};
 
 fn now_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -63,6 +64,9 @@ async fn history_survives_restarts_and_job_expiry() {
 
 #[tokio::test]
 async fn any_node_serves_valid_prometheus_metrics_for_all_nodes() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let world = World::of(2).await;
     let job = world
         .submit(
@@ -106,8 +110,7 @@ async fn any_node_serves_valid_prometheus_metrics_for_all_nodes() {
         own.contains("starling_placement_duration_seconds_count 2"),
         "{own}"
     );
-    let Some(promtool) = std::env::var_os("STARLING_PROMTOOL") else {
-        eprintln!("skipped the promtool check: STARLING_PROMTOOL is not set");
+    let Some(promtool) = path_from("STARLING_PROMTOOL") else {
         return;
     };
     let mut check = Command::new(promtool)
@@ -136,8 +139,11 @@ async fn any_node_serves_valid_prometheus_metrics_for_all_nodes() {
 
 #[tokio::test]
 async fn prometheus_scrapes_all_nodes_as_in_the_manual_and_the_dashboard_counts_each_task_once() {
-    let Some(promtool) = std::env::var_os("STARLING_PROMTOOL") else {
-        return skipped("STARLING_PROMTOOL is not set");
+    if !has_programs(&["curl"]) {
+        return;
+    }
+    let Some(promtool) = path_from("STARLING_PROMTOOL") else {
+        return;
     };
     let world = World::of(3).await;
     world

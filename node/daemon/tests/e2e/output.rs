@@ -3,11 +3,12 @@
 use std::fs;
 use std::time::Duration;
 
+use starling_testing::skipped;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Child;
 
 use crate::disk::SmallDisk;
-use crate::world::{SOON, World, finish, is_root, skipped, until, until_true};
+use crate::world::{SOON, World, finish, is_root, until, until_true};
 
 /// More lines than are retained for a task without a reader.
 const LINE_COUNT: u32 = 2_000_000;

@@ -2,22 +2,18 @@
 
 use starling::network::TestNetwork;
 use starling_api::{JobDetail, NodeState, SideView, TaskState};
+use starling_testing::skipped;
 
 use crate::leases::{pulse, runs, submit, wrote};
 use crate::tracked_job::TrackedJob;
 use crate::world::{SOON, World, all_succeeded_once, until};
 
-/// Creates a test network. Returns `None` if namespaces are unavailable, unless `STARLING_NEED_NETNS` requires them.
+/// Creates a test network. If namespaces are unavailable, the test is skipped.
 pub(crate) fn wires(machines: usize) -> Option<TestNetwork> {
-    match TestNetwork::create(machines) {
-        Ok(wires) => Some(wires),
-        Err(reason) => {
-            let needed = std::env::var_os("STARLING_NEED_NETNS").is_some();
-            assert!(!needed, "network namespaces are needed here: {reason}");
-            eprintln!("skipped: {reason}");
-            None
-        }
-    }
+    let network = TestNetwork::create(machines);
+    network
+        .inspect_err(|error| skipped(&error.to_string()))
+        .ok()
 }
 
 fn running_node(job: &JobDetail) -> Option<String> {

@@ -4,6 +4,7 @@ use rustix::process::Signal;
 use starling_api::NodeState;
 
 use crate::completions::Completions;
+use crate::needs::{Part, need};
 use crate::tracked_job::TrackedJob;
 use crate::world::{SOON, World, all_succeeded_once};
 
@@ -11,6 +12,7 @@ const TASKS: u32 = 12;
 
 #[tokio::test]
 async fn an_acting_owner_that_is_paused_and_resumed_does_no_harm() {
+    need(Part::FastFailureDetection);
     let world = World::of(3).await;
     let tracked = TrackedJob::run_spread(&world, TASKS).await;
     let job = tracked.id().to_owned();

@@ -1,11 +1,12 @@
 //! Released versions beside this one, and upgrades of their data directories. `.ci/released` builds them. The tests are
-//! skipped unless `STARLING_RELEASED` lists their paths, separated by colons.
+//! skipped unless `STARLING_RELEASED` lists their paths, oldest first and separated by colons.
 
 use std::path::{Path, PathBuf};
 
 use starling_api::{JobRequest, RestartPolicy, TaskState, TaskView};
+use starling_testing::skipped;
 
-use crate::world::{EXE, SOON, World, lives, skipped, temp_dir, until, until_true};
+use crate::world::{EXE, SOON, World, lives, temp_dir, until, until_true};
 
 fn released() -> Vec<PathBuf> {
     let Some(paths) = std::env::var_os("STARLING_RELEASED") else {
@@ -123,6 +124,10 @@ async fn upgrade(old: &Path) {
         retained.then_some(()).ok_or_else(|| format!("{after:#?}"))
     })
     .await;
+    // The old runner still holds the tasks.
+    let task = format!("{service}.1");
+    let index = ["exec", &task, "--", "printenv", "STARLING_INDEX"];
+    assert_eq!(world.cli(0, &index).await.ok(), "1\n");
     let detail = world.client(0).job(&done).await.unwrap();
     assert_eq!(detail.tasks[0].exit_code, Some(3));
     let output = world.cli(0, &["logs", &done]).await;
@@ -133,9 +138,9 @@ async fn upgrade(old: &Path) {
 #[tokio::test]
 #[ignore = "needs builds of the released versions"]
 async fn a_cluster_is_upgraded_and_locked_without_restarting_a_task() {
-    // The latest release. The test of upgrades covers the earlier ones.
-    if let Some(old) = released().pop() {
-        upgrade_and_lock(&old).await;
+    // 0.2.0 is the last release without the membership log.
+    if let Some(old) = released().get(1) {
+        upgrade_and_lock(old).await;
     }
 }
 

@@ -4,9 +4,10 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use starling_api::{JobDetail, TaskState};
+use starling_testing::skipped;
 
 use crate::containers::runtime::{Runtime, docker};
-use crate::world::{SOON, World, is_root, program, shell, skipped, until};
+use crate::world::{SOON, World, is_root, program, shell, until};
 
 #[tokio::test]
 async fn a_container_follows_its_ranges_without_a_restart() {

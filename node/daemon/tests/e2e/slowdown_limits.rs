@@ -1,9 +1,10 @@
 //! Slowdown limits: a task that makes another exceed its limit is moved, and `why` explains the move.
 
 use starling_api::{JobDetail, TaskState};
+use starling_testing::skipped;
 
 use crate::needs::{Part, need};
-use crate::world::{World, skipped};
+use crate::world::World;
 
 /// Whether a job's only task runs on a node.
 fn runs_on(node: &str) -> impl Fn(&JobDetail) -> bool {

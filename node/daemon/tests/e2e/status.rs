@@ -6,6 +6,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 use starling_api::{Client, JobRequest};
+use starling_testing::has_programs;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
@@ -149,6 +150,9 @@ fn mismatch<'a>(table: &str, jobs: &'a [(String, &str)]) -> Option<&'a String> {
 
 /// Runs `starling top` in a terminal until its list of jobs shows every label.
 async fn top_shows(world: &World, jobs: &[(String, &str)]) {
+    if !has_programs(&["script"]) {
+        return;
+    }
     let mut top = Command::new("script")
         .args([
             "-qec",

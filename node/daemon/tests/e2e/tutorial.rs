@@ -9,10 +9,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use starling::network::TestNetwork;
 use starling_api::NodeState;
+use starling_testing::has_programs;
 use tokio::process::Command;
 
 use crate::partitions::wires;
-use crate::world::{EXE, SOON, World, finish, skipped, start, until};
+use crate::world::{EXE, SOON, World, finish, start, until};
 
 const NODES: usize = 3;
 const VOLUME: &str = "counter";
@@ -111,19 +112,10 @@ async fn pull_the_plug(world: &mut World, network: &TestNetwork) -> usize {
     survivor
 }
 
-fn missing_program() -> Option<&'static str> {
-    let path = std::env::var_os("PATH").unwrap();
-    let installed = |name| std::env::split_paths(&path).any(|dir| dir.join(name).exists());
-    PROGRAMS.into_iter().find(|name| !installed(*name))
-}
-
 #[tokio::test]
 async fn the_tutorial_app_keeps_its_data_through_a_power_failure() {
     let Some(network) = wires(NODES) else { return };
-    if let Some(name) = missing_program() {
-        let required = std::env::var_os("STARLING_NEED_NETNS").is_some();
-        assert!(!required, "the tutorial needs {name}");
-        skipped(&format!("{name} is not installed"));
+    if !has_programs(&PROGRAMS) {
         return;
     }
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/tutorial.md");

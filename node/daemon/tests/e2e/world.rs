@@ -14,7 +14,8 @@ use starling_api::{
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 
-use crate::{leftovers, needs};
+use crate::leftovers;
+use crate::needs::{self, Part};
 
 /// The program under test.
 pub(crate) const EXE: &str = env!("CARGO_BIN_EXE_starling");
@@ -90,6 +91,7 @@ impl World {
 
     pub(crate) async fn on_with(wires: &TestNetwork, count: usize, flags: &[&str]) -> Self {
         let root = temp_dir();
+        needs::need(Part::FastFailureDetection);
         let exe = wires.program(root.path(), Path::new(EXE)).unwrap();
         Self::start_lean(root, &exe, count, flags).await
     }
@@ -462,11 +464,6 @@ pub(crate) fn lives(pid: u32) -> bool {
 /// Whether this test may mount file systems and the like.
 pub(crate) fn is_root() -> bool {
     rustix::process::getuid().is_root()
-}
-
-/// Prints why a test is skipped on this machine.
-pub(crate) fn skipped(why: &str) {
-    eprintln!("SKIPPED: {why}");
 }
 
 /// A job of `count` shell commands.

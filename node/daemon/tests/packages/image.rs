@@ -2,6 +2,8 @@
 
 use std::process::{Command, Output};
 
+use starling_testing::has_programs;
+
 use crate::package;
 use crate::simulator::{SNAPSHOT, assert_finds_the_weakness};
 
@@ -12,8 +14,7 @@ fn docker(args: &[&str]) -> Output {
 /// Loads the image, runs it once without a network, and removes it.
 fn run(flags: &[&str], args: &[&str]) -> Option<Output> {
     let image = package("-image.tar")?;
-    if std::env::var_os("STARLING_NEED_DOCKER").is_none() {
-        eprintln!("skipped: STARLING_NEED_DOCKER is not set");
+    if !has_programs(&["docker"]) {
         return None;
     }
     let loaded = docker(&["load", "--quiet", "--input", image.to_str().unwrap()]);

@@ -10,17 +10,9 @@ mod simulator;
 
 use std::path::PathBuf;
 
-/// The directory with the packages. Without it these tests are skipped, unless `STARLING_NEED_PACKAGES` is set.
+/// The directory with the packages. Without it these tests are skipped.
 fn packages() -> Option<PathBuf> {
-    let directory = std::env::var_os("STARLING_PACKAGES").map(PathBuf::from);
-    assert!(
-        directory.is_some() || std::env::var_os("STARLING_NEED_PACKAGES").is_none(),
-        "STARLING_PACKAGES must name the directory into which node/daemon/package/build put the packages"
-    );
-    if directory.is_none() {
-        eprintln!("skipped: STARLING_PACKAGES is not set");
-    }
-    directory
+    starling_testing::path_from("STARLING_PACKAGES")
 }
 
 /// The package whose file name has this suffix.

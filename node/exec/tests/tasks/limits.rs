@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use starling_exec::sense::{Sensor, SizedJobs, TaskUsage};
 use starling_exec::{ExecEvent, Launch, TaskLimits};
 use starling_runner::cgroup::Hierarchies;
+use starling_testing::skipped;
 use starling_wire::Outcome;
 
 use crate::world::{EVENT_TIMEOUT, World, key, until};
@@ -43,7 +44,7 @@ fn groups(index: u32) -> usize {
 
 pub(crate) async fn another_user_can_read_its_memory_limit() {
     if !rustix::process::geteuid().is_root() {
-        println!("skipped: only root can run tasks as other users");
+        skipped("only root can run tasks as other users");
         return;
     }
     let mut world = World::new().await;
@@ -57,7 +58,7 @@ pub(crate) async fn another_user_can_read_its_memory_limit() {
     };
     assert_eq!(world.run(launch).await, Outcome::Exited(0));
     match warning(&mut world).await {
-        Some(text) => println!("skipped: {text}"),
+        Some(text) => skipped(&text),
         None => assert_eq!(world.output(0), format!("{}\n", 32 << 20)),
     }
     world.finish().await;
@@ -73,7 +74,7 @@ pub(crate) async fn memory_is_limited_and_oom_kills_are_reported() {
     world.start(limited(world.sh(0, hog)));
     let outcome = world.ended(0).await;
     if let Some(text) = warning(&mut world).await {
-        println!("skipped: {text}");
+        skipped(&text);
         assert!(text.contains("no memory limits") && text.contains("Delegate=yes"));
         return world.finish().await;
     }
@@ -106,7 +107,7 @@ pub(crate) async fn cpu_is_limited() {
     });
     assert_eq!(world.ended(0).await, Outcome::Exited(0));
     if let Some(text) = warning(&mut world).await {
-        println!("skipped: {text}");
+        skipped(&text);
         assert!(text.contains("no CPU limits") && text.contains("Delegate=yes"));
         return world.finish().await;
     }
@@ -192,7 +193,7 @@ pub(crate) async fn weights_follow_requests() {
     };
     assert_eq!(world.run(limited).await, Outcome::Exited(0));
     if let Some(text) = warning(&mut world).await {
-        println!("skipped: {text}");
+        skipped(&text);
     } else {
         let large = start_with_request(&mut world, 22, 1_500, false).await;
         until(|| {
@@ -218,7 +219,7 @@ pub(crate) async fn a_best_effort_task_has_the_lowest_priority() {
     assert_eq!(read("oom_score_adj"), "1000\n");
     assert_eq!(read("stat").split(' ').nth(40), Some(SCHED_IDLE));
     if let Some(text) = warning(&mut world).await {
-        println!("skipped: {text}");
+        skipped(&text);
     } else {
         let parent = cpu_group(pid).parent().unwrap().to_owned();
         match fs::read_to_string(parent.join("cpu.idle")) {
@@ -281,7 +282,7 @@ pub(crate) async fn a_task_is_resized_in_place() {
     resize(&world, 500, Some(700), 32);
     let pid: u32 = world.output_of(40).await.trim().parse().unwrap();
     if let Some(text) = warning(&mut world).await {
-        println!("skipped: {text}");
+        skipped(&text);
         return world.finish().await;
     }
     let quota = || setting(pid, "cpu", ["cpu.cfs_quota_us", "cpu.max"]);
@@ -358,7 +359,7 @@ pub(crate) async fn a_cpu_limit_is_measured_as_throttling() {
     world.start(launch);
     world.output_of(60).await;
     if let Some(text) = warning(&mut world).await {
-        println!("skipped: {text}");
+        skipped(&text);
         return world.finish().await;
     }
     let mut sensor = sensor(&world);

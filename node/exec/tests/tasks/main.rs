@@ -108,7 +108,11 @@ fn main() -> ExitCode {
     let mut failed = Vec::new();
     for (name, test) in TESTS.iter().filter(|(name, _)| chosen(name)) {
         let begin = Instant::now();
-        let passed = run(*test);
+        // A skipped test is reported by the name of its thread.
+        let thread = std::thread::Builder::new().name((*name).to_owned());
+        let passed = thread
+            .spawn(|| run(*test))
+            .is_ok_and(|it| it.join().unwrap_or(false));
         let verdict = if passed { "ok" } else { "FAILED" };
         println!(
             "test {name} ... {verdict} ({} ms)",

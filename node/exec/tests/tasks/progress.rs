@@ -5,6 +5,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
 use starling_exec::ExecEvent;
+use starling_testing::skipped;
 use starling_wire::Outcome;
 use starling_wire::jobs::Progress;
 
@@ -75,7 +76,7 @@ pub(super) async fn a_flood_makes_its_writer_wait() {
 
 pub(super) async fn another_user_has_a_pipe() {
     if !rustix::process::geteuid().is_root() {
-        return println!("skipped: only root can run tasks as other users");
+        return skipped("only root can run tasks as other users");
     }
     let mut world = World::new().await;
     // A daemon that runs tasks as other users gives its data directory the same mode.

@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::process::{Command, Stdio};
 
 use starling_exec::{ExecEvent, Launch, Processes};
+use starling_testing::skipped;
 use starling_wire::Outcome;
 
 use crate::world::{RUNNER, World, is_alive, key};
@@ -246,7 +247,7 @@ pub(crate) async fn hundreds_run_at_once() {
 
 pub(crate) async fn a_task_can_run_as_another_user() {
     if !rustix::process::geteuid().is_root() {
-        println!("skipped: only root can run tasks as other users");
+        skipped("only root can run tasks as other users");
         return;
     }
     let mut world = World::new().await;

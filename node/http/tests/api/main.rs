@@ -4,6 +4,7 @@
 
 mod batch;
 mod openapi_validity;
+mod reference;
 mod users;
 
 use std::path::{Path, PathBuf};

@@ -91,6 +91,12 @@ pub(super) async fn open_current(config: &ExecConfig) -> Result<Link, ExecError>
     let link = open(config).await?;
     let is_idle = !link.has_contexts && link.allocations.is_empty();
     if !is_idle || !cgroup::is_replaceable(&runner::tag(&config.dir), &config.exe, link.pid) {
+        if !link.has_contexts {
+            tracing::warn!(
+                "the runner is from an earlier version, and lacks this version's security fixes; to replace it, drain \
+                 the node and stop the daemon for 15 seconds"
+            );
+        }
         return Ok(link);
     }
     let mut request = Vec::new();

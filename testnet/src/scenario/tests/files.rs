@@ -8,15 +8,9 @@ use super::work;
 use crate::case::{FaultKind, Latency};
 use crate::truth::Contention;
 
-/// Returns the directory of measured data: `STARLING_DATA`, or the default location if it exists.
+/// The directory of measured data.
 fn data() -> Option<PathBuf> {
-    let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/data");
-    let dir = std::env::var_os("STARLING_DATA").map_or_else(beside, PathBuf::from);
-    if dir.is_dir() {
-        return Some(dir);
-    }
-    println!("skipped: no measured data; set STARLING_DATA to its directory");
-    None
+    starling_testing::path_from("STARLING_DATA")
 }
 
 /// Reads the summary statistics stored with the data.

@@ -3,6 +3,7 @@
 use starling_api::JobDetail;
 
 use super::runtime::{Runtime, docker, none_left};
+use crate::needs::{Part, need};
 use crate::world::{SOON, World, until};
 
 /// Applies the project `shop`, whose services `web` and `cache` avoid node-0, and returns `web`.
@@ -47,6 +48,7 @@ async fn containers_are_killed_and_paused_by_name() {
     let Some(runtime) = Runtime::get() else {
         return;
     };
+    need(Part::FastFailureDetection);
     let world = World::with(2, &["--label", "chaos=yes"]).await;
     let web = shop(&world, &runtime).await;
     let cache = world.client(0).job("shop/cache").await.unwrap();
@@ -78,6 +80,7 @@ async fn a_compose_service_is_crash_tested_by_name() {
     let Some(runtime) = Runtime::get() else {
         return;
     };
+    need(Part::FastFailureDetection);
     let world = World::with(3, &["--label", "chaos=yes"]).await;
     let host = shop(&world, &runtime).await.tasks[0].node.clone().unwrap();
     let crash = ["chaos", "crash", "web", "--for", "1m", "--score", "--json"];

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use starling_testing::skipped;
+
 use super::large_image::LargeImage;
 use super::private_runtime::PrivateRuntime;
 use super::runtime::{ARCH, Runtime, SocketProxy, docker, or_skipped};
@@ -32,7 +34,7 @@ async fn an_interrupted_image_transfer_resumes() {
     let Some(second) = PrivateRuntime::empty().await else {
         return;
     };
-    let Some(image) = or_skipped(LargeImage::make(24)) else {
+    let Some(image) = or_skipped(|| LargeImage::make(24)) else {
         return;
     };
     let mut foreign = Runtime::of_arch(if ARCH == "amd64" { "arm64" } else { "amd64" }).unwrap();
@@ -133,7 +135,7 @@ async fn an_image_is_pulled_once_survives_the_loss_of_its_source_and_is_evicted_
     let Some(second) = PrivateRuntime::empty().await else {
         return;
     };
-    let [Some(image), Some(other)] = [24, 1].map(|mib| or_skipped(LargeImage::make(mib))) else {
+    let [Some(image), Some(other)] = [24, 1].map(|mib| or_skipped(|| LargeImage::make(mib))) else {
         return;
     };
     let mut world = World::with(3, &["--transfer-rate", "4MiB"]).await;
@@ -198,7 +200,7 @@ async fn an_image_transfer_survives_a_full_disk_a_corrupt_chunk_and_a_runtime_ou
     let Some(second) = PrivateRuntime::empty().await else {
         return;
     };
-    let Some(image) = or_skipped(LargeImage::make(24)) else {
+    let Some(image) = or_skipped(|| LargeImage::make(24)) else {
         return;
     };
     let mut world = World::with(1, &["--transfer-rate", "2MiB"]).await;
@@ -207,7 +209,7 @@ async fn an_image_transfer_survives_a_full_disk_a_corrupt_chunk_and_a_runtime_ou
     // 64 MiB are kept free.
     let dir = world.root().join("node-1");
     let Some(small) = SmallDisk::mount(&dir, "80m").await else {
-        return crate::world::skipped("no file system can be mounted here");
+        return skipped("no file system can be mounted here");
     };
     world.fleet.add().await.unwrap();
     world.formed(2).await;

@@ -3,10 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
+use starling_testing::skipped;
+
 use super::names::machines;
 use super::runtime::run;
 use crate::partitions::wires;
-use crate::world::{World, skipped, temp_dir, until};
+use crate::world::{World, temp_dir, until};
 
 const MACHINES: usize = 3;
 const HOST: &str = "shop.example.com";

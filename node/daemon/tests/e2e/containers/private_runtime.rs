@@ -35,19 +35,19 @@ impl PrivateRuntime {
 
     /// Starts a runtime with the test image in a machine's network namespace.
     pub(super) async fn in_network(network: PathBuf) -> Option<Self> {
-        let runtime = Self::make(Vec::new(), None, Some(network));
+        let runtime = || Self::make(Vec::new(), None, Some(network));
         Self::with_image(or_skipped(runtime)?).await
     }
 
     /// Starts a runtime without images.
     pub(super) async fn empty() -> Option<Self> {
-        let runtime = or_skipped(Self::make(Vec::new(), None, None))?;
+        let runtime = or_skipped(|| Self::make(Vec::new(), None, None))?;
         runtime.answers().await;
         Some(runtime)
     }
 
     async fn on(flags: &[&'static str], disk: Option<u64>) -> Option<Self> {
-        Self::with_image(or_skipped(Self::make(flags.to_vec(), disk, None))?).await
+        Self::with_image(or_skipped(|| Self::make(flags.to_vec(), disk, None))?).await
     }
 
     async fn with_image(runtime: Self) -> Option<Self> {
@@ -67,6 +67,7 @@ impl PrivateRuntime {
         if !is_root() {
             return Err("a private container runtime needs root".to_owned());
         }
+        run("unshare", &["--net", "dockerd", "--version"])?;
         let mut runtime = Self {
             directory: temp_dir(),
             child: None,

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde_json::json;
+use starling_testing::{has_programs, skipped, static_busybox};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 
 use crate::needs::{Part, need};
-use crate::world::{SOON, World, skipped, until};
+use crate::world::{SOON, World, until};
 
 /// This machine's architecture, as OCI images name it.
 pub(crate) const ARCH: &str = if cfg!(target_arch = "aarch64") {
@@ -21,8 +22,6 @@ pub(crate) const ARCH: &str = if cfg!(target_arch = "aarch64") {
 
 /// Docker's default socket.
 const SOCKET: &str = "/var/run/docker.sock";
-/// If this variable is set, tests fail instead of being skipped.
-const NEEDED: &str = "STARLING_NEED_DOCKER";
 
 /// The container runtime, with an image for one test. Dropping it removes the image and any containers that a failed
 /// test left.
@@ -40,7 +39,7 @@ impl Runtime {
 
     /// As [`Runtime::get`], with an image that declares this architecture.
     pub(crate) fn of_arch(arch: &str) -> Option<Self> {
-        or_skipped(Self::make(arch))
+        or_skipped(|| Self::make(arch))
     }
 
     fn make(arch: &str) -> Result<Self, String> {
@@ -114,19 +113,14 @@ impl Drop for Runtime {
     }
 }
 
-/// Returns the value. On an error, skips the test, or panics if `STARLING_NEED_DOCKER` is set.
-pub(super) fn or_skipped<T>(made: Result<T, String>) -> Option<T> {
+/// Sets up a part of a container test. If a tool is missing or `make` fails, the test is skipped.
+pub(super) fn or_skipped<T>(make: impl FnOnce() -> Result<T, String>) -> Option<T> {
     need(Part::Containers);
-    match made {
-        Ok(made) => Some(made),
-        Err(why) if std::env::var_os(NEEDED).is_some() => {
-            panic!("{NEEDED} is set, but containers cannot be tested: {why}")
-        }
-        Err(why) => {
-            skipped(&format!("containers cannot be tested: {why}"));
-            None
-        }
+    if !has_programs(&["docker"]) {
+        return None;
     }
+    static_busybox()?;
+    make().inspect_err(|why| skipped(why)).ok()
 }
 
 /// Packs an image directory into an archive for `docker load`, and returns its path.

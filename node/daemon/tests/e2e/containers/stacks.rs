@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use starling_api::JobState;
+use starling_testing::free_port;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -178,8 +179,7 @@ fn make_image(runtime: &Runtime, program: &str, image: &str) {
 
 /// Ports that are free now.
 fn free_ports<const N: usize>() -> [u16; N] {
-    let occupied = [(); N].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    occupied.map(|listener| listener.local_addr().unwrap().port())
+    [(); N].map(|()| free_port())
 }
 
 /// Waits until the server on a port returns this page.

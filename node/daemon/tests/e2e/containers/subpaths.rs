@@ -5,9 +5,10 @@ use std::os::unix::fs::symlink;
 use std::time::Duration;
 
 use serde_json::json;
+use starling_testing::skipped;
 
 use super::runtime::Runtime;
-use crate::world::{SOON, World, is_root, skipped};
+use crate::world::{SOON, World, is_root};
 
 #[tokio::test]
 async fn a_subpath_that_becomes_a_link_during_the_start_stays_in_its_volume() {

@@ -14,14 +14,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use starling_api::{JobRequest, ReadyRequest, RestartPolicy};
+use starling_testing::free_port;
 
 use crate::world::{World, until};
-
-/// A port that is currently unused.
-fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port()
-}
 
 /// A service with one task on the given node, which serves HTTP on a free port.
 pub(crate) fn service(name: &str, node: usize, publish: &[&str]) -> JobRequest {

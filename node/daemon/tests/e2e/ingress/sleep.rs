@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
 use starling_api::{HealthRequest, JobRequest, RestartPolicy};
+use starling_testing::skipped;
 
 use super::client::{ask, get};
 use super::routing::FLAGS;
 use super::{listeners, service};
-use crate::world::{SOON, World, shell, skipped, until};
+use crate::world::{SOON, World, shell, until};
 
 const NGINX: &str = "/usr/sbin/nginx";
 /// Runs nginx on the task's dynamic port, with all its files in the task's directory.

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use starling_api::TaskState;
+use starling_testing::skipped;
 
 use super::guest::{job, machines, nothing_left, qemu, wait_for_output};
 use super::programs::filling;
 use crate::disk::SmallDisk;
-use crate::world::{SOON, World, all_succeeded_once, is_root, skipped, until};
+use crate::world::{SOON, World, all_succeeded_once, is_root, until};
 
 /// Starts a single-node cluster whose data directory is on a small file system.
 async fn small_disk_cluster() -> Option<(World, SmallDisk)> {

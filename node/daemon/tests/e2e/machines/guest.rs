@@ -4,12 +4,11 @@
 use std::path::{Path, PathBuf};
 
 use starling_api::{JobRequest, VmRequest};
+use starling_testing::has_programs;
 
 use crate::needs::{Part, need};
-use crate::world::{SOON, World, skipped, until};
+use crate::world::{SOON, World, until};
 
-/// If this variable is set, tests fail instead of being skipped.
-const NEEDED: &str = "STARLING_NEED_QEMU";
 /// The smallest disk that the firmware reads.
 const DISK: usize = 1 << 20;
 /// Offsets in the boot sector of the first message, the last message and the action. Messages are NUL-terminated.
@@ -94,25 +93,10 @@ pub(crate) fn job(disk: &Path) -> JobRequest {
     }
 }
 
-/// Whether QEMU is installed.
+/// Whether QEMU is installed. If not, the test is skipped.
 pub(crate) fn qemu() -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let there = std::env::split_paths(&path).any(|dir| dir.join("qemu-system-x86_64").exists());
-    or_skipped(there.then_some(()), "there is no qemu-system-x86_64").is_some()
-}
-
-/// Passes the value through. For `None`, skips the test, or panics if `STARLING_NEED_QEMU` is set.
-pub(crate) fn or_skipped<T>(there: Option<T>, why: &str) -> Option<T> {
     need(Part::VirtualMachines);
-    if there.is_none() {
-        let needed = std::env::var_os(NEEDED).is_some();
-        assert!(
-            !needed,
-            "{NEEDED} is set, but virtual machines cannot be tested: {why}"
-        );
-        skipped(&format!("virtual machines cannot be tested: {why}"));
-    }
-    there
+    has_programs(&["qemu-system-x86_64"])
 }
 
 /// Waits until a task's console output contains `text`.

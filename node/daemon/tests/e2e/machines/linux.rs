@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use starling_api::{JobRequest, TaskState, VmRequest};
+use starling_testing::{free_port, path_from, static_busybox};
 use tokio::io::AsyncReadExt;
 
-use super::guest::{nothing_left, or_skipped, qemu, wait_for_output};
+use super::guest::{nothing_left, qemu, wait_for_output};
 use super::initrd::Archive;
 use crate::world::{SOON, World, until};
 
@@ -65,13 +66,8 @@ struct Guest {
 impl Guest {
     /// Builds the guest. Returns `None` if the kernel or busybox is missing.
     fn make(directory: &Path) -> Option<Self> {
-        let root = PathBuf::from(or_skipped(
-            std::env::var_os(KERNEL),
-            "STARLING_TEST_KERNEL does not name a directory with Debian's kernel",
-        )?);
-        let busybox = ["/bin/busybox", "/usr/bin/busybox"].map(Path::new);
-        let busybox = busybox.into_iter().find(|path| path.exists());
-        let busybox = or_skipped(busybox, "there is no busybox (Debian's busybox-static)")?;
+        let root = path_from(KERNEL)?;
+        let busybox = static_busybox()?;
         let kernel = only_in(&root.join("boot"), "vmlinuz-");
         let modules = ["lib/modules", "usr/lib/modules"].map(|path| root.join(path));
         let modules = modules.into_iter().find(|path| path.exists()).unwrap();
@@ -132,9 +128,7 @@ async fn linux_boots_serves_a_port_and_powers_down_on_request() {
         return;
     };
     let world = World::of(1).await;
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = free.local_addr().unwrap().port();
-    drop(free);
+    let port = free_port();
     let mut job = guest.job("");
     let user_data = "#cloud-config\nhostname: guest\n";
     job.vm.as_mut().unwrap().user_data = Some(user_data.into());

@@ -1,12 +1,11 @@
 //! Running virtual machines: console output, shutdown and exit.
 
 use starling_api::{RestartPolicy, TaskState};
+use starling_testing::{has_programs, skipped};
 
-use super::guest::{
-    Action, ON_DISK, disk, job, machines, nothing_left, or_skipped, qemu, wait_for_output,
-};
+use super::guest::{Action, ON_DISK, disk, job, machines, nothing_left, qemu, wait_for_output};
 use super::programs::kernel;
-use crate::world::{EXE, SOON, World, all_succeeded_once, is_root, skipped, until_true};
+use crate::world::{EXE, SOON, World, all_succeeded_once, is_root, until_true};
 
 #[tokio::test]
 async fn a_virtual_machine_runs_until_its_guest_powers_off() {
@@ -156,9 +155,7 @@ async fn each_writes_for_itself(format: &str) {
 
 #[tokio::test]
 async fn guest_writes_are_discarded_with_the_task() {
-    let tool = std::env::var_os("PATH")
-        .is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join("qemu-img").exists()));
-    if !qemu() || or_skipped(tool.then_some(()), "there is no qemu-img").is_none() {
+    if !qemu() || !has_programs(&["qemu-img"]) {
         return;
     }
     each_writes_for_itself("raw").await;

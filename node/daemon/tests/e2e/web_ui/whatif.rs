@@ -1,6 +1,6 @@
 //! The what-if view.
 
-use std::path::Path;
+use starling_testing::built_beside;
 
 use super::open;
 use crate::browser::Browser;
@@ -9,10 +9,9 @@ use crate::world::World;
 
 #[tokio::test]
 async fn the_web_ui_shows_a_single_point_of_failure_until_it_is_removed() {
-    // Cargo builds the simulator for its own tests in the same workspace.
-    let simulator = Path::new(env!("CARGO_BIN_EXE_starling")).with_file_name("starling-testnet");
-    if !Browser::is_installed() || !simulator.is_file() {
-        return eprintln!("skipped: needs Chromium and `cargo test --workspace`");
+    let simulator = built_beside(crate::world::EXE, "starling-testnet");
+    if !Browser::is_installed() || simulator.is_none() {
+        return;
     }
     let world = World::of(2).await;
     let pinned = "--name zigbee --restart always --constraint name=node-1 -- sleep 1000";

@@ -1,0 +1,9 @@
+//! Nodes that connect over loopback.
+#![allow(clippy::unwrap_used)]
+
+mod calls;
+mod common;
+mod links;
+mod policy;
+mod quic;
+mod routes;

@@ -1,0 +1,10 @@
+//! Tests of the `starling-testnet` program, and of the structure of the workspace.
+#![allow(clippy::unwrap_used)]
+
+mod ahead;
+mod live;
+mod pairs;
+mod scenarios;
+mod targets;
+mod tidy;
+mod whatif;
