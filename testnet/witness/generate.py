@@ -23,8 +23,11 @@ PUBLIC_PATHS = [
     (r"^(core|alloc)::", "std::"),
     (r"^std::collections::\w+::(map::|set::)?", "std::collections::"),
     (r"^std::(ops|iter|slice|str|future|net|io|ffi|panic|num|task|os::fd)::(\w+::)+", r"std::\1::"),
-    (r"^std::(boxed|clone|cmp|convert|default|iter|marker|ops|option|result|string|vec)::"
-     r"(Box|Clone|(Partial)?(Eq|Ord)|From|Into|Default|Iterator|Copy|Send|Sync|Unpin|Option|Result|String|Vec)$", r"\2"),
+    (
+        r"^std::(boxed|clone|cmp|convert|default|iter|marker|ops|option|result|string|vec)::"
+        r"(Box|Clone|(Partial)?(Eq|Ord)|From|Into|Default|Iterator|Copy|Send|Sync|Unpin|Option|Result|String|Vec)$",
+        r"\2",
+    ),
     (r"^serde_core::", "serde::"),
     (r"^serde_cbor_2::", "serde_cbor::"),
     (r"^clap_builder::(\w+::)+", "clap::"),
@@ -39,7 +42,14 @@ PUBLIC_PATHS = [
 ]
 # Unstable, implied by another trait, or dependent on private fields in a way that users do not rely on.
 IGNORED_TRAITS = {
-    "ComposeSchema", "Drop", "Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe",
+    "ComposeSchema",
+    "Drop",
+    "Freeze",
+    "RefUnwindSafe",
+    "StructuralPartialEq",
+    "TrivialClone",
+    "UnsafeUnpin",
+    "UnwindSafe",
 }
 
 
@@ -148,7 +158,9 @@ class Syntax:
         parts = [self.argument(argument) for argument in args["args"]]
         for it in args["constraints"]:
             kind, value = variant(it["binding"])
-            parts.append(it["name"] + (f" = {self.argument(value)}" if kind == "equality" else f": {self.bounds(value)}"))
+            parts.append(
+                it["name"] + (f" = {self.argument(value)}" if kind == "equality" else f": {self.bounds(value)}")
+            )
         return name + angled([*parts, *constraints])
 
     def callable(self, inputs: list[Json], output: Json) -> str:
@@ -170,7 +182,7 @@ class Syntax:
     def trait(self, bound: Json) -> str:
         lifetimes = [it["name"] for it in bound["generic_params"]]
         binder = f"for{angled(lifetimes)} " if lifetimes else ""
-        return binder + "?" * (bound.get("modifier") == "maybe") + self.path(bound["trait"])
+        return binder + ("?" if bound.get("modifier") == "maybe" else "") + self.path(bound["trait"])
 
     def bounds(self, bounds: list[Json]) -> str:
         parts = []

@@ -206,15 +206,15 @@ impl Serialize for JobSpec {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.original {
             Some(original) => original.serialize(serializer),
-            None => KnownFields(self).erased().serialize(serializer),
+            None => FieldWriter(self).erased().serialize(serializer),
         }
     }
 }
 
 /// Writes the fields of a spec that this version understands.
-struct KnownFields<'a>(&'a JobSpec);
+struct FieldWriter<'a>(&'a JobSpec);
 
-impl KnownFields<'_> {
+impl FieldWriter<'_> {
     /// Not generic, so that the serializers of the spec's many types are compiled once.
     #[inline(never)]
     fn erased(&self) -> &dyn erased_serde::Serialize {
@@ -222,7 +222,7 @@ impl KnownFields<'_> {
     }
 }
 
-impl Serialize for KnownFields<'_> {
+impl Serialize for FieldWriter<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         JobSpec::serialize(self.0, serializer)
     }

@@ -9,6 +9,7 @@ fn bench(args: &[&str]) -> (Option<i32>, String, Value) {
     // The default data directory is relative, and does not exist here.
     let dir = tempfile::tempdir().unwrap();
     let ran = Command::new(env!("CARGO_BIN_EXE_starling-testnet"))
+        .env_remove("STARLING_DATA")
         .args(["bench", "targets", "--quick", "--json", "results.json"])
         .args(args)
         .current_dir(&dir)

@@ -2,7 +2,7 @@
 //!
 //! `serde_cbor` generates its whole parser for every type that it reads, and four visitors for every struct. Here it
 //! parses one item at a time, in a function that is not generic, and each type gets only the visitor for the form that
-//! `encode` writes. Structs as arrays, enums as arrays and strings in chunks are therefore rejected.
+//! `encode` writes. Numbered fields, enums as arrays and strings in chunks are therefore rejected.
 
 use std::fmt;
 
@@ -144,11 +144,17 @@ fn stop_at_head<E: de::Error>(length: Option<usize>) -> Result<(), E> {
 pub(super) struct Reader<'de> {
     rest: &'de [u8],
     depth: u8,
+    /// The name of the next field, in a struct that is written as an array.
+    field: Option<&'static str>,
 }
 
 impl<'de> Reader<'de> {
     pub(super) const fn new(rest: &'de [u8]) -> Self {
-        Self { rest, depth: 0 }
+        Self {
+            rest,
+            depth: 0,
+            field: None,
+        }
     }
 
     /// Fails if input remains.
@@ -178,7 +184,10 @@ impl<'de> Reader<'de> {
         rest.is_some()
     }
 
-    fn text(&mut self) -> Result<&'de str> {
+    fn identifier(&mut self) -> Result<&'de str> {
+        if let Some(field) = self.field.take() {
+            return Ok(field);
+        }
         match self.item()? {
             Item::Text(text) => Ok(text),
             other => Err(other.is_not(&"a string")),
@@ -206,12 +215,28 @@ impl<'de> Reader<'de> {
         }
     }
 
+    /// The fields of a struct. An array is presented as a map, so that it needs no visitor of its own.
+    fn fields(&mut self, names: Names) -> Result<Elements<'_, 'de>> {
+        match self.item()? {
+            Item::Map(length) => self.enter(length),
+            Item::Array(Some(length)) if length <= names.len() => Ok(Elements {
+                names: &names[..length],
+                ..self.enter(Some(length))?
+            }),
+            other => Err(other.is_not(&"a struct")),
+        }
+    }
+
     fn enter(&mut self, left: Option<usize>) -> Result<Elements<'_, 'de>> {
         if self.depth == MAX_DEPTH {
             return Err(Error::custom("recursion limit exceeded"));
         }
         self.depth += 1;
-        Ok(Elements { reader: self, left })
+        Ok(Elements {
+            reader: self,
+            left,
+            names: &[],
+        })
     }
 
     fn skip(&mut self) -> Result<()> {
@@ -224,6 +249,8 @@ struct Elements<'a, 'de> {
     reader: &'a mut Reader<'de>,
     /// `None` if [`BREAK`] ends them.
     left: Option<usize>,
+    /// The keys of the remaining elements, if the input has none.
+    names: Names,
 }
 
 impl Elements<'_, '_> {
@@ -233,6 +260,7 @@ impl Elements<'_, '_> {
             Some(0) => false,
             Some(left) => {
                 *left -= 1;
+                self.reader.field = self.names.split_off_first().copied();
                 true
             }
             None => self.reader.rest.first() != Some(&BREAK),
@@ -297,7 +325,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_borrowed_str(self.text()?)
+        visitor.visit_borrowed_str(self.identifier()?)
     }
 
     #[inline(never)]
@@ -308,6 +336,16 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     #[inline(never)]
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         visit!(self.map(), visitor.visit_map)
+    }
+
+    #[inline(never)]
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        names: Names,
+        visitor: V,
+    ) -> Result<V::Value> {
+        visit!(self.fields(names), visitor.visit_map)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -338,7 +376,6 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 
     forward!(deserialize_u64: deserialize_u8() deserialize_u16() deserialize_u32());
     forward!(deserialize_seq: deserialize_tuple(usize) deserialize_tuple_struct(&str, usize));
-    forward!(deserialize_map: deserialize_struct(&str, Names));
 
     serde::forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u128 f32 f64 char str string bytes byte_buf unit unit_struct
@@ -415,8 +452,8 @@ impl<'de> VariantAccess<'de> for Access<'_, '_, 'de> {
         self.payload()?.deserialize_seq(visitor)
     }
 
-    fn struct_variant<V: Visitor<'de>>(self, _: Names, visitor: V) -> Result<V::Value> {
-        self.payload()?.deserialize_map(visitor)
+    fn struct_variant<V: Visitor<'de>>(self, names: Names, visitor: V) -> Result<V::Value> {
+        self.payload()?.deserialize_struct("", names, visitor)
     }
 }
 

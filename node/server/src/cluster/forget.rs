@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use starling_core::peer::{self, PeerRequest};
 use starling_wire::JobId;
 
@@ -19,11 +18,9 @@ const MAX_JOBS_PER_REQUEST: usize = 2000;
 const MAX_MEMBERS: usize = 500;
 
 /// Removes the output and anonymous volumes of expired jobs from this node. Never returns.
-pub fn forget(cluster: Cluster, retention: Duration) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        let volumes = remove_anonymous_volumes(&cluster, retention);
-        tokio::join!(remove_logs(&cluster, retention), volumes);
-    })
+pub async fn forget(cluster: Cluster, retention: Duration) {
+    let volumes = remove_anonymous_volumes(&cluster, retention);
+    tokio::join!(remove_logs(&cluster, retention), volumes);
 }
 
 /// Periodically removes the output of expired jobs. Finished jobs are retained for `retention`, so newer output is
