@@ -216,10 +216,12 @@ async fn a_call_that_cannot_be_made_fails_within_its_deadline() {
     let silent = starling_types::NodeId([3; 32]);
     a.net
         .dial(silent, vec![format!("/ip4/127.0.0.1/tcp/{port}")]);
-    let began = Instant::now();
     let error = a.net.call(silent, Vec::new()).await.unwrap_err();
-    assert!(began.elapsed() < Duration::from_millis(3500), "{error}");
-    assert!(error.to_string().contains("did not answer"), "{error}");
+    // The call's own timeout, not the longer one of the handshake.
+    assert!(
+        matches!(error, NetError::Deadline { seconds: 3, .. }),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

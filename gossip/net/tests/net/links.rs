@@ -5,7 +5,7 @@ use std::time::Duration;
 use starling_net::{MAX_FRAME, NetError, NetEvent};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::common::{Node, TEST_TIMEOUT, config, pair};
 
@@ -67,42 +67,29 @@ async fn a_killed_peer_is_down_at_once() {
         .await
         .unwrap();
     a.up(b.id).await;
-    let killed = Instant::now();
     runtime.shutdown_background();
+    // This wait is shorter than the interval and timeout of pings, so the closed socket must cause the event.
     a.down(b.id).await;
-    assert!(
-        killed.elapsed() < Duration::from_secs(1),
-        "{:?}",
-        killed.elapsed()
-    );
-    // The dial fails immediately and is reported as refused. The peer's runtime may take a moment to close the port.
-    let (dialed, refused, reason) = loop {
-        let dialed = Instant::now();
-        a.net.dial(b.id, b.addrs());
-        let (refused, reason) = a.dial_failed().await;
-        if refused || killed.elapsed() > Duration::from_secs(10) {
-            break (dialed, refused, reason);
+    // The peer's runtime may take a moment to close the port.
+    let refusal = timeout(TEST_TIMEOUT, async {
+        loop {
+            a.net.dial(b.id, b.addrs());
+            if let (true, reason) = a.dial_failed().await {
+                break reason;
+            }
         }
-    };
-    assert!(refused && reason.contains("connection refused"), "{reason}");
-    assert!(
-        dialed.elapsed() < Duration::from_millis(500),
-        "{:?}",
-        dialed.elapsed()
-    );
+    });
+    let reason = refusal.await.unwrap();
+    assert!(reason.contains("connection refused"), "{reason}");
 }
 
 #[tokio::test]
 async fn shutting_down_flushes_and_ends_the_events() {
     let (mut a, mut b) = pair().await;
     a.net.send(b.id, false, b"last words".to_vec());
-    let began = Instant::now();
-    a.net.clone().shutdown().await;
-    assert!(
-        began.elapsed() < Duration::from_millis(800),
-        "{:?}",
-        began.elapsed()
-    );
+    timeout(TEST_TIMEOUT, a.net.clone().shutdown())
+        .await
+        .unwrap();
     b.frame(a.id, b"last words").await;
     b.down(a.id).await;
     while a.events.recv().await.is_some() {}
@@ -305,9 +292,9 @@ async fn a_stalled_peer_fills_only_its_own_queue() {
     let stats = a.net.stats();
     assert!(stats.gossip.frames_dropped >= 100);
     a.net.send(c.id, false, b"still quick".to_vec());
-    let began = Instant::now();
     c.frame(a.id, b"still quick").await;
-    assert!(began.elapsed() < Duration::from_secs(1));
+    // The frame did not wait until the stalled link was closed.
+    a.quiet().await;
 }
 
 /// Forwards traffic in both directions until frozen. It then leaves the dialer's socket open and silent, like a failed

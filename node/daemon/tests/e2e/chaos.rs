@@ -14,6 +14,33 @@ async fn wait_for_state(world: &World, at: usize, name: &str, state: NodeState) 
         .await;
 }
 
+async fn wait_until_no_fault_is_left(world: &World, at: usize) {
+    until("no fault is left", SOON, async || {
+        match world.client(at).faults().await {
+            Ok(left) if left.items.is_empty() && left.silent.is_empty() => Ok(()),
+            left => Err(format!("{left:?}")),
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn faults_expire_without_a_command() {
+    need(Part::FastFailureDetection);
+    let world = World::with(2, &ALLOW_CHAOS).await;
+    for fault in ["cut", "crash"] {
+        world
+            .cli(0, &["chaos", fault, "node-1", "--for", "3s"])
+            .await
+            .ok();
+        wait_until_no_fault_is_left(&world, 1).await;
+        wait_for_state(&world, 0, "node-1", NodeState::Alive).await;
+        let run = ["run", "--wait", "--constraint", "name=node-1", "--", "true"];
+        world.cli(0, &run).await.ok();
+    }
+    world.end().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partition_is_seen_by_both_sides_until_it_ends() {
     need(Part::FastFailureDetection);
@@ -45,7 +72,7 @@ async fn a_partition_is_seen_by_both_sides_until_it_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crashed_node_loses_its_tasks_and_recovers_automatically() {
+async fn a_crashed_node_loses_its_tasks_and_resumes_in_the_same_process() {
     need(Part::FastFailureDetection);
     let world = World::with(3, &ALLOW_CHAOS).await;
     let run = [
@@ -68,7 +95,7 @@ async fn a_crashed_node_loses_its_tasks_and_recovers_automatically() {
     let at: usize = host.rsplit('-').next().unwrap().parse().unwrap();
     let pid = world.member(at).pid().unwrap();
 
-    let crash = ["chaos", "crash", &host, "--for", "5s"];
+    let crash = ["chaos", "crash", &host, "--for", "1h"];
     world.cli(0, &crash).await.ok();
     wait_for_state(&world, 0, &host, NodeState::Dead).await;
     let elsewhere = |job: &starling_api::JobDetail| {
@@ -79,6 +106,7 @@ async fn a_crashed_node_loses_its_tasks_and_recovers_automatically() {
     let refused = world.cli(at, &["chaos", "ls"]).await.fails(1);
     assert!(refused.contains("is simulating a crash"), "{refused}");
 
+    world.client(0).end_faults().await.unwrap();
     wait_for_state(&world, 0, &host, NodeState::Alive).await;
     assert!(lives(pid), "the daemon's process was replaced");
     assert_eq!(world.member(at).pid(), Some(pid));
@@ -115,14 +143,6 @@ async fn any_node_stops_faults_and_only_labelled_nodes_accept_them() {
     let output = world.cli(2, &["chaos", "stop"]).await.ok();
     assert!(output.contains("3 faults ended"), "{output}");
     wait_for_state(&world, 0, "node-1", NodeState::Alive).await;
-    until("no fault is left", SOON, async || {
-        let left = world.client(2).faults().await.unwrap().items;
-        if left.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("{left:?}"))
-        }
-    })
-    .await;
+    wait_until_no_fault_is_left(&world, 2).await;
     world.end().await;
 }

@@ -8,28 +8,37 @@ use rustix::process::{Pid, Signal, kill_process};
 use starling_exec::Launch;
 use starling_wire::Outcome;
 
-use crate::world::{World, is_alive, key, until};
+use crate::world::{EVENT_TIMEOUT, LONG_GRACE_MS, World, is_alive, key, kill, until};
 
 const IGNORES_TERM: &str = "trap '' TERM; echo ready; while :; do sleep 0.01; done";
 
 pub(crate) async fn a_stopped_task_ends_in_its_grace_or_is_killed() {
     let mut world = World::new().await;
-    let (willing, stubborn, polite, frozen) = (0, 1, 2, 3);
-    world.start(world.sh(willing, "echo ready; exec sleep 60"));
+    let (willing, stubborn, polite, frozen, patient) = (0, 1, 2, 3, 4);
+    let start_with_long_grace = |index, script| {
+        world.start(Launch {
+            grace_ms: LONG_GRACE_MS,
+            ..world.sh(index, script)
+        });
+    };
+    start_with_long_grace(willing, "echo ready; exec sleep 60");
+    start_with_long_grace(patient, IGNORES_TERM);
     world.start(Launch {
         grace_ms: 300,
         ..world.sh(stubborn, IGNORES_TERM)
     });
     let script = "trap 'echo bye; exit 0' TERM; echo ready; while :; do sleep 0.01; done";
-    world.start(world.sh(polite, script));
-    world.start(world.sh(frozen, "echo ready; kill -STOP $$; exit 0"));
+    start_with_long_grace(polite, script);
+    start_with_long_grace(frozen, "echo ready; kill -STOP $$; exit 0");
     let mut pids = Vec::new();
     for index in [willing, stubborn, polite, frozen] {
         pids.push(world.started(index).await);
         world.output_of(index).await;
     }
+    let patient_pid = world.started(patient).await;
+    world.output_of(patient).await;
     let begin = Instant::now();
-    for index in [willing, stubborn, polite, frozen] {
+    for index in [patient, willing, stubborn, polite, frozen] {
         let (task, epoch) = key(index);
         world.executor().stop(task, epoch, Outcome::Stopped);
         world.executor().stop(task, epoch, Outcome::Stopped);
@@ -39,7 +48,9 @@ pub(crate) async fn a_stopped_task_ends_in_its_grace_or_is_killed() {
     }
     assert_eq!(world.ended(stubborn).await, Outcome::Stopped);
     assert!(begin.elapsed() >= Duration::from_millis(300));
-    assert!(begin.elapsed() < Duration::from_secs(4));
+    assert!(is_alive(patient_pid), "each task has its own grace period");
+    kill(patient_pid);
+    assert_eq!(world.ended(patient).await, Outcome::Stopped);
     assert_eq!(world.output(polite), "ready\nbye\n");
     assert!(!pids.into_iter().any(is_alive));
     // A stop after the exit has no effect.
@@ -92,15 +103,14 @@ pub(crate) async fn shutdown_evicts_and_ends_the_runner() {
     let mut world = World::new().await;
     world.start(world.sh(0, "echo ready; exec sleep 60"));
     world.start(Launch {
-        grace_ms: 60_000,
+        grace_ms: LONG_GRACE_MS,
         ..world.sh(1, IGNORES_TERM)
     });
     world.output_of(0).await;
     world.output_of(1).await;
     let runner = world.runner();
-    let begin = Instant::now();
-    world.executor().shutdown(Duration::from_millis(300)).await;
-    assert!(begin.elapsed() < Duration::from_secs(3));
+    let shutdown = world.executor().shutdown(Duration::from_millis(300));
+    tokio::time::timeout(EVENT_TIMEOUT, shutdown).await.unwrap();
     assert!(!is_alive(runner));
     for index in [0, 1] {
         assert_eq!(world.ended(index).await, Outcome::Evicted);

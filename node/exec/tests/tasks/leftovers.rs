@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use starling_exec::Launch;
 use starling_wire::Outcome;
 
-use crate::world::{World, is_alive, key, until};
+use crate::world::{LONG_GRACE_MS, World, is_alive, key, until};
 
 /// Ways to detach from a task's main process. Each prints its PID.
 const DETACH_METHODS: [&str; 5] = [
@@ -79,7 +79,10 @@ pub(crate) async fn a_stop_signals_detached_processes_with_a_grace_period() {
     // The daemon cleans up after its task's main process has exited.
     let daemon =
         "trap \"sleep 0.3; echo bye; exit\" TERM; echo ready; while :; do sleep 0.01; done";
-    world.start(world.sh(0, &format!("(setsid sh -c '{daemon}' &); exec sleep 60")));
+    world.start(Launch {
+        grace_ms: LONG_GRACE_MS,
+        ..world.sh(0, &format!("(setsid sh -c '{daemon}' &); exec sleep 60"))
+    });
     // This daemon ignores SIGTERM.
     let daemon = "trap \"\" TERM; echo ready; while :; do sleep 0.01; done";
     world.start(Launch {
@@ -96,7 +99,6 @@ pub(crate) async fn a_stop_signals_detached_processes_with_a_grace_period() {
         assert_eq!(world.ended(index).await, Outcome::Stopped);
         let (least, last_words) = [(300, "ready\nbye\n"), (700, "ready\n")][index as usize];
         assert!(begin.elapsed() >= Duration::from_millis(least));
-        assert!(begin.elapsed() < Duration::from_secs(4));
         assert_eq!(world.output(index), last_words);
     }
     world.finish().await;

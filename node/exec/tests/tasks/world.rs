@@ -18,6 +18,8 @@ pub(crate) const RUNNER: &str = "__runner";
 pub(crate) const ENTER: &str = "__enter";
 /// Timeout for a single event.
 pub(crate) const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// A grace period that outlasts every wait, so a test fails if a stop uses all of it.
+pub(crate) const LONG_GRACE_MS: u32 = 600_000;
 /// Marks every process of a world, with its directory as the value.
 const WORLD: &str = "WORLD_OF_TEST";
 
