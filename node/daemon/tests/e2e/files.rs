@@ -52,6 +52,28 @@ fn cksum(path: &Path) -> String {
     String::from_utf8(output.unwrap().stdout).unwrap()
 }
 
+/// At this rate the transfer takes longer than a lease lasts.
+#[tokio::test]
+async fn a_lease_is_renewed_while_the_task_fetches_its_files() {
+    let world = World::with(2, &["--transfer-rate", "1MiB"]).await;
+    let dir = temp_dir();
+    let file = dir.path().join("data");
+    fs::write(&file, data(10 << 20, 3)).unwrap();
+    let on = [
+        "--partition",
+        "stop",
+        "--constraint",
+        "name=node-1",
+        "--file",
+    ];
+    let run = [&on[..], &[file.to_str().unwrap(), "--", "true"]].concat();
+    let job = world.submit(0, &run).await;
+    let job = world.over(0, &job).await;
+    assert_eq!(job.tasks[0].state, TaskState::Succeeded, "{job:?}");
+    assert_eq!(job.tasks[0].moves, 0, "{job:?}");
+    world.end().await;
+}
+
 /// The link's queue holds two seconds of data, which is longer than the failure detector waits.
 #[tokio::test]
 async fn a_transfer_over_a_slow_link_does_not_starve_heartbeats() {

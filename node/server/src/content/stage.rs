@@ -60,13 +60,19 @@ struct Shared {
 
 /// The state of an allocation that has a staging directory.
 enum StageState {
-    /// Staging is in progress. The sender requests a stop with the outcome to report. The limits are those of a
-    /// resize in the meantime.
-    Preparing(watch::Sender<Option<Outcome>>, Option<TaskLimits>),
+    /// Staging is in progress. The sender requests a stop with the outcome to report.
+    Preparing(watch::Sender<Option<Outcome>>, Changes),
     /// The task never started, and this has been reported.
     Ended,
     /// The task was handed to the executor. Holds its `collect` patterns.
     Handed(Vec<String>),
+}
+
+/// Changes to a launch that arrived during its staging.
+#[derive(Default)]
+struct Changes {
+    limits: Option<TaskLimits>,
+    lease: Option<u64>,
 }
 
 impl Stage {
@@ -94,14 +100,13 @@ impl Stage {
             }
         }
         let (events, receiver) = mpsc::channel(EVENTS);
-        let shared = Shared {
+        let shared = Arc::new(Shared {
             contents,
             executor,
             dir,
             states: Mutex::new(states),
             events,
-        };
-        let shared = Arc::new(shared);
+        });
         Ok((Self { shared }, receiver))
     }
 
@@ -119,25 +124,17 @@ impl Stage {
         if states.contains_key(&key) {
             return;
         }
-        states.insert(key, StageState::Preparing(stop, None));
+        states.insert(key, StageState::Preparing(stop, Changes::default()));
         drop(states);
         let shared = Arc::clone(&self.shared);
         tokio::spawn(async move { shared.prepare(launch, &spec, stopped).await });
     }
 
     /// Reports that an allocation cannot start on this node.
-    pub(crate) fn refuse(&self, (task, epoch): Key, reason: String) {
-        self.shared
-            .states()
-            .insert((task, epoch), StageState::Ended);
-        let events = self.shared.events.clone();
-        let ended = ExecEvent::Ended {
-            task,
-            epoch,
-            outcome: Outcome::NotStarted(reason),
-        };
-        // Sending fails only if the driver has stopped.
-        tokio::spawn(async move { events.send(ended).await });
+    pub(crate) fn refuse(&self, key: Key, reason: String) {
+        self.shared.states().insert(key, StageState::Ended);
+        let shared = Arc::clone(&self.shared);
+        tokio::spawn(async move { shared.report_end(key, Outcome::NotStarted(reason)).await });
     }
 
     /// Stops an allocation that has not reached the executor. Returns false if the executor must stop it.
@@ -164,9 +161,20 @@ impl Stage {
     /// Resizes an allocation here or in the executor.
     pub(crate) fn resize(&self, key: Key, limits: TaskLimits) {
         match self.shared.states().get_mut(&key) {
-            Some(StageState::Preparing(_, wanted)) => *wanted = Some(limits.after(*wanted)),
+            Some(StageState::Preparing(_, new)) => new.limits = Some(limits.after(new.limits)),
             _ => self.shared.executor.resize(key, limits),
         }
+    }
+
+    /// Extends leases here and in the executor, which ignores tasks that it has not received.
+    pub(crate) fn lease(&self, leases: Vec<(TaskId, Epoch, u64)>) {
+        let mut states = self.shared.states();
+        for &(task, epoch, until) in &leases {
+            if let Some(StageState::Preparing(_, new)) = states.get_mut(&(task, epoch)) {
+                new.lease = new.lease.max(Some(until));
+            }
+        }
+        self.shared.executor.lease(leases);
     }
 
     /// Deletes the directories of allocations whose exits are durable. Returns those to acknowledge to the executor.
@@ -195,24 +203,15 @@ impl Stage {
     }
 
     /// Collects the output files of an exited task, and then reports its exit.
-    pub(crate) fn collect(&self, (task, epoch): Key, patterns: Vec<String>, outcome: Outcome) {
+    pub(crate) fn collect(&self, key: Key, patterns: Vec<String>, outcome: Outcome) {
         let shared = Arc::clone(&self.shared);
         tokio::spawn(async move {
-            let directory = shared.path((task, epoch)).join(TASK_DIR);
-            shared
-                .contents
-                .collect((task, epoch), directory, &patterns)
-                .await;
+            let directory = shared.path(key).join(TASK_DIR);
+            shared.contents.collect(key, directory, &patterns).await;
             if outcome == Outcome::Exited(0) {
-                shared.contents.copy_results(task).await;
+                shared.contents.copy_results(key.0).await;
             }
-            let ended = ExecEvent::Ended {
-                task,
-                epoch,
-                outcome,
-            };
-            // Sending fails only if the driver has stopped.
-            let _ = shared.events.send(ended).await;
+            shared.report_end(key, outcome).await;
         });
     }
 
@@ -220,19 +219,15 @@ impl Stage {
     /// acknowledged.
     pub async fn catch_up(&self, engine: &Engine) {
         let ended = engine.held().filter(|held| held.ended.is_some());
-        for key in ended
-            .map(|held| (held.task, held.epoch))
-            .collect::<Vec<_>>()
-        {
+        let keys: Vec<Key> = ended.map(|held| (held.task, held.epoch)).collect();
+        let contents = &self.shared.contents;
+        for key in keys {
             let patterns = self.patterns(key);
-            let known = self.shared.contents.local_results(key.0);
+            let known = contents.local_results(key.0);
             let fresh = known.is_none_or(|known| known.epoch != key.1);
             if fresh && !patterns.is_empty() {
                 let directory = self.shared.path(key).join(TASK_DIR);
-                self.shared
-                    .contents
-                    .collect(key, directory, &patterns)
-                    .await;
+                contents.collect(key, directory, &patterns).await;
             }
         }
     }
@@ -298,8 +293,11 @@ impl Shared {
                 (None, Err(reason)) => (StageState::Ended, Some(Outcome::NotStarted(reason))),
                 (stopped, _) => (StageState::Ended, stopped),
             };
-            if let Some(StageState::Preparing(_, Some(limits))) = states.insert(key, state) {
-                launch.resize(limits);
+            if let Some(StageState::Preparing(_, new)) = states.insert(key, state) {
+                launch.lease = launch.lease.max(new.lease);
+                if let Some(limits) = new.limits {
+                    launch.resize(limits);
+                }
             }
             if outcome.is_none() {
                 // Start under the lock, so that a concurrent stop reaches either the stage or the executor.
@@ -308,15 +306,18 @@ impl Shared {
             outcome
         };
         if let Some(outcome) = outcome {
-            let (task, epoch) = key;
-            let ended = ExecEvent::Ended {
-                task,
-                epoch,
-                outcome,
-            };
-            // Sending fails only if the driver has stopped.
-            let _ = self.events.send(ended).await;
+            self.report_end(key, outcome).await;
         }
+    }
+
+    async fn report_end(&self, (task, epoch): Key, outcome: Outcome) {
+        let ended = ExecEvent::Ended {
+            task,
+            epoch,
+            outcome,
+        };
+        // Sending fails only if the driver has stopped.
+        let _ = self.events.send(ended).await;
     }
 
     /// Resolves the task's item and creates its directory. Returns its `collect` patterns, or a message for users.

@@ -524,7 +524,7 @@ impl Driver {
         }
         self.launch();
         if !leases.is_empty() {
-            self.parts.executor.lease(leases);
+            self.parts.stage.lease(leases);
         }
         // Describing events takes time, so it follows the starts and frames.
         for effect in reports {
