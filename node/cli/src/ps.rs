@@ -241,11 +241,10 @@ pub(crate) fn jobs_table(jobs: &[JobSummary], now_ms: u64, style: Style) -> Stri
         let mut cells = vec![job.id.clone()];
         cells.extend(has_projects.then(|| or_dash(&job.project)));
         cells.extend([or_dash(&job.name), health.label]);
-        let placed = job.starting + job.running;
         let counts = [
             job.count,
-            job.pending,
-            placed,
+            job.pending + job.starting,
+            job.running,
             job.succeeded,
             job.failed,
             job.stopped,

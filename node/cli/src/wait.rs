@@ -371,7 +371,8 @@ impl Drop for Bar {
 pub(crate) fn numbers(summary: &JobSummary) -> String {
     let parts = [
         (summary.pending, "waiting"),
-        (summary.starting + summary.running, "running"),
+        (summary.starting, "starting"),
+        (summary.running, "running"),
         (summary.succeeded, "succeeded"),
         (summary.failed, "failed"),
         (summary.stopped, "stopped"),

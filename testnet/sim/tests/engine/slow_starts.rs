@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use starling_engine::{Command, TaskState};
 use starling_sim::sim::World;
+use starling_wire::job::Partition;
 use starling_wire::{Container, JobId, JobSpec, NodeId};
 
 use crate::acting_owner::acting_job;
@@ -110,4 +111,49 @@ fn a_task_that_its_host_restarts_alone_is_not_ready_before_it_runs() {
         assert!(world.run_until(30 * SECOND, is_ready), "seed {seed}");
     }
     assert!(judged > 0, "each host was an owner");
+}
+
+#[test]
+fn a_task_that_has_its_lease_is_not_shown_as_waiting_for_it() {
+    for seed in 0..5 {
+        let (mut world, nodes) = with_containers(seed, 3);
+        let mut spec = plain_service(1);
+        spec.partition = Partition::Stop;
+        let job = world.submit(nodes[0], spec).unwrap();
+        world.run_for(5 * SECOND);
+        world.start_slowly(FETCH);
+        world.kill(running(&world, job)[0], true);
+        let is_waiting = |w: &World| {
+            let task = acting_job(w, job).and_then(|job| job.task(0));
+            task.is_some_and(|task| task.leasing)
+        };
+        assert!(world.run_until(30 * SECOND, is_waiting), "seed {seed}");
+        world.run_for(FETCH / 2);
+        assert!(
+            !is_waiting(&world) && !is_shown_running(&world, job),
+            "seed {seed}"
+        );
+        assert!(
+            world.run_until(FETCH, |w| is_shown_ready(w, job)),
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn a_starting_dependency_is_not_reported_as_missing() {
+    let (mut world, nodes, _) = serving(0);
+    let db = JobSpec {
+        name: "db".into(),
+        ..plain_service(1)
+    };
+    world.submit(nodes[0], db).unwrap();
+    for (node, name) in [(nodes[0], "db"), (nodes[1], "db"), (nodes[0], "absent")] {
+        let mut spec = plain_service(1);
+        spec.after = vec![name.parse().unwrap()];
+        let job = world.submit(node, spec).unwrap();
+        world.run_for(10 * SECOND);
+        let (_, reason) = acting_job(&world, job).unwrap().waits.as_ref().unwrap();
+        assert_eq!(reason.contains("no such job"), name == "absent", "{reason}");
+    }
 }

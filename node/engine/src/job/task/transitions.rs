@@ -211,9 +211,9 @@ impl TaskMut<'_> {
 
 /// Reports of hosts.
 impl TaskMut<'_> {
-    /// The host waits for a lease before it starts the task.
-    pub(crate) const fn await_lease(&mut self) {
-        self.task.status.leasing = true;
+    /// Records whether the host waits for a lease before it starts the task.
+    pub(crate) const fn await_lease(&mut self, is_waiting: bool) {
+        self.task.status.leasing = is_waiting;
     }
 
     /// The current placement has been running since `began`.

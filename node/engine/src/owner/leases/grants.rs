@@ -74,6 +74,7 @@ impl Owner {
                 Answer::Held => {}
                 Answer::Stale => stale.push((task, epoch)),
                 Answer::Renewed => {
+                    self.end_lease_wait(task, epoch, ctx);
                     waits |= self.leases.has_unsaved(task.job);
                     leased.push((task, epoch));
                 }
@@ -100,6 +101,21 @@ impl Owner {
             ctx.send_after(from, answer);
         } else {
             ctx.send(from, answer);
+        }
+    }
+
+    /// A host reports nothing during a slow start. Its wait has ended if this owner agrees and a majority is reachable.
+    fn end_lease_wait(&mut self, id: TaskId, epoch: Epoch, ctx: &Ctx<'_>) {
+        let has_ended = self.jobs.get(&id.job).is_some_and(|job| {
+            let task = job.task(id.index);
+            task.is_some_and(|task| task.leasing && task.epoch == epoch)
+                && self.could_lease(job, ctx)
+        });
+        if has_ended
+            && let Some(job) = self.jobs.get_mut(&id.job)
+            && let Some(mut task) = job.task_mut(id.index)
+        {
+            task.await_lease(false);
         }
     }
 

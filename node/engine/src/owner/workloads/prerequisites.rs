@@ -35,6 +35,8 @@ pub(super) struct Prerequisites {
     held: BTreeSet<u32>,
     /// The acting owner that answered for each condition.
     actors: BTreeMap<u32, NodeId>,
+    /// The conditions on jobs for which this node acts.
+    local: BTreeSet<u32>,
     /// Number of queries so far.
     asked: u32,
     /// When this node released the job. Set until the other owners have stored that.
@@ -114,13 +116,17 @@ impl Owner {
             return false;
         };
         let spec = Arc::clone(&job.spec);
-        let held = (0..).zip(&spec.after);
-        let held = held.filter(|(_, after)| {
-            self.holds(&spec.project, after, &spec.pipeline.jobs, ctx) == Some(true)
+        let answers = (0..).zip(&spec.after).filter_map(|(place, after)| {
+            Some((
+                place,
+                self.holds(&spec.project, after, &spec.pipeline.jobs, ctx)?,
+            ))
         });
-        let held: Vec<u32> = held.map(|(place, _)| place).collect();
+        let mut answers: BTreeMap<u32, bool> = answers.collect();
         let known = self.workloads.prerequisites.entry(id).or_default();
-        known.held.extend(held);
+        known.local = answers.keys().copied().collect();
+        answers.retain(|_, holds| *holds);
+        known.held.extend(answers.into_keys());
         known.missing(&spec).next().is_none()
     }
 
@@ -144,7 +150,8 @@ impl Owner {
         let spec = Arc::clone(&job.spec);
         let missing = known.missing(&spec);
         let waits = missing.map(|(place, after)| {
-            describe_condition(&spec.project, after, known.actors.contains_key(&place))
+            let is_found = known.local.contains(&place) || known.actors.contains_key(&place);
+            describe_condition(&spec.project, after, is_found)
         });
         let text = waits.collect::<Vec<_>>().join(" and ");
         let decision = Decision {

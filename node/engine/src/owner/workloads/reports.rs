@@ -186,7 +186,7 @@ impl Owner {
         });
         match waits {
             Some(mut task) => {
-                task.await_lease();
+                task.await_lease(true);
                 Note::Noted(false)
             }
             None => Note::Halt,
