@@ -99,6 +99,11 @@ pub(super) async fn adopt(
         }
     };
     let (mut allocations, mut exited) = (Vec::new(), BTreeSet::new());
+    let labelled = found.iter().filter_map(|it| it.labels.as_ref());
+    let with_members: BTreeSet<Key> = labelled
+        .filter(|it| it.is_member)
+        .map(|it| it.key)
+        .collect();
     for Found { id, labels } in found {
         let Some(labels) = labels else {
             tracing::warn!(container = %id, "removing a container with incomplete labels");
@@ -120,7 +125,15 @@ pub(super) async fn adopt(
             // The worker retries. A container in an unknown state is never removed.
             Err(error) => !is_missing(&error),
         };
-        if keep {
+        // A sandbox runs while its volumes are prepared, but its task has not started yet.
+        let is_preparing = note.told.is_none()
+            && note.started == 0
+            && !with_members.contains(&labels.key)
+            && shared
+                .notes
+                .plan(labels.key)
+                .is_some_and(|plan| !plan.has_steps());
+        if keep && !is_preparing {
             allocations.extend(follow(shared, labels.key, note, labels.note));
         } else {
             shared.remove_members(client, labels.key).await;

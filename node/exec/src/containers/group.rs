@@ -56,6 +56,10 @@ impl Plan {
         })
     }
 
+    pub(super) const fn has_steps(&self) -> bool {
+        !self.steps.is_empty()
+    }
+
     /// The launch of the whole task.
     fn task(&self) -> Launch {
         Launch {
@@ -80,12 +84,16 @@ impl Plan {
         launch
     }
 
-    fn launch_of_step(&self, step: &Step) -> Launch {
+    fn container_of(&self, step: &Step) -> Container {
         let mut container = step.container.as_deref().cloned().unwrap_or_default();
         if container.image == self.main.image && container.pull != Pull::Always {
             container.resolved = self.main.resolved.clone();
         }
-        let mut launch = self.task.for_member(container);
+        container
+    }
+
+    fn launch_of_step(&self, step: &Step) -> Launch {
+        let mut launch = self.task.for_member(self.container_of(step));
         let inherited = self
             .task
             .env
@@ -151,15 +159,20 @@ pub(super) async fn run(leader: &mut Worker, plan: Plan, is_new: bool) -> Outcom
         if let Err(error) = shared.notes.write_plan(key, &plan) {
             return Outcome::NotStarted(format!("cannot save container state: {error}"));
         }
+        let steps: Vec<_> = plan
+            .steps
+            .iter()
+            .map(|step| (step, plan.container_of(step)))
+            .collect();
         match leader
-            .start(&sandbox::launch(&plan.task(), &plan.main))
+            .start(&sandbox::launch(&plan.task(), &plan.main), &steps)
             .await
         {
             Ok(was_reachable) => watched = was_reachable,
             Err(outcome) => return outcome,
         }
         // Without steps, a task that runs counts as ready, so its start is that of the main container.
-        if !plan.steps.is_empty() {
+        if plan.has_steps() {
             shared.report_start(key).await;
         }
     }
@@ -312,7 +325,7 @@ impl Group {
         let record = async {
             if status.wait_for(|status| status.has_started).await.is_ok() {
                 self.record_start(self.plan.steps.len());
-                if self.plan.steps.is_empty() {
+                if !self.plan.has_steps() {
                     self.shared.report_start(self.key).await;
                 }
             }

@@ -5,16 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use serde_json::json;
 use starling_runner::client::ExecConfig;
 use starling_runner::executor::Executor;
-use starling_runner::launch::ExecEvent;
-use starling_wire::Outcome;
+use starling_runner::launch::{ExecEvent, Launch};
+use starling_wire::{Container, Outcome, Pull, Step};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc::Receiver;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use super::group::Plan;
+use super::labels::{self, Origin};
+use super::notes::{Note, Notes};
 use super::tests::launch;
 use super::{Containers, ContainersConfig, Sockets};
 
@@ -196,12 +200,12 @@ async fn open(dir: &Path, mock: &Mock) -> (Containers, Receiver<ExecEvent>) {
 async fn end(name: &'static str, state: &'static str, code: i64) -> Outcome {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mock = Mock::of_container(dir.path(), name, state, code);
-    end_in(dir.path(), &mock).await
+    end_in(dir.path(), &mock, launch()).await
 }
 
-async fn end_in(dir: &Path, mock: &Mock) -> Outcome {
+async fn end_in(dir: &Path, mock: &Mock, task: Launch) -> Outcome {
     let (containers, mut events) = open(dir, mock).await;
-    containers.start(vec![launch()]);
+    containers.start(vec![task]);
     let ended = async {
         loop {
             match events.recv().await {
@@ -264,7 +268,79 @@ async fn a_manually_restarted_container_is_tracked_until_it_exits() {
         let (code, inspections) = restart;
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mock = Mock::of_restarted(dir.path(), Restart { code, inspections });
-        let outcome = end_in(dir.path(), &mock).await;
+        let outcome = end_in(dir.path(), &mock, launch()).await;
         assert_eq!(outcome, Outcome::Exited(7), "{restart:?}");
     }
+}
+
+/// An adopted task counts as running, and without steps also as ready.
+#[tokio::test]
+async fn a_sandbox_is_adopted_only_if_its_main_container_exists() {
+    for has_main in [false, true] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut task = launch();
+        let main = task.container.as_mut().expect("a container");
+        main.fs_group = Some(7);
+        main.volumes = vec!["data:/data".parse().expect("a volume")];
+        let key = (task.task, task.epoch);
+        let notes = Notes::open(dir.path()).expect("a directory");
+        notes.begin(key, &Note::default()).expect("a note");
+        notes
+            .write_plan(key, &Plan::of(&task).expect("a group"))
+            .expect("a plan");
+
+        let origin = Origin {
+            node: "node",
+            home: "home",
+            boot: "boot",
+        };
+        let mut listed = vec![json!({"Id": "sandbox", "Labels": labels::of(&task, origin)})];
+        if has_main {
+            labels::mark_member(task.container.as_mut().expect("a container"), None);
+            listed.push(json!({"Id": "main", "Labels": labels::of(&task, origin)}));
+        }
+        let mock = Mock::new(dir.path(), move |_, path| {
+            let body = match path {
+                "/version" => json!({"ApiVersion": "1.41"}),
+                "/containers/json" => json!(listed),
+                "/networks" => json!([]),
+                _ => json!({"State": {"Status": "running", "Running": true}}),
+            };
+            (200, body.to_string(), Duration::ZERO)
+        });
+        let (containers, _events) = open(dir.path(), &mock).await;
+        assert_eq!(containers.knows(key), has_main);
+    }
+}
+
+/// The start of the sandbox is the start of the task.
+#[tokio::test]
+async fn a_sandbox_is_not_created_before_the_images_of_all_steps_are_present() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mock = Mock::new(dir.path(), |_, path| {
+        let (status, body) = match path {
+            "/version" => (200, r#"{"ApiVersion":"1.41"}"#),
+            "/containers/json" | "/networks" => (200, "[]"),
+            "/containers/create" => (400, r#"{"message":"too early"}"#),
+            path if path.contains("absent") => (404, r#"{"message":"no such image"}"#),
+            _ => (200, "{}"),
+        };
+        (status, body.to_owned(), Duration::ZERO)
+    });
+    let mut step = Step::default();
+    step.name = "first".into();
+    step.container = Some(Box::new(Container {
+        image: "absent".into(),
+        pull: Pull::Never,
+        ..Container::default()
+    }));
+    let task = Launch {
+        steps: vec![step],
+        ..launch()
+    };
+    let outcome = end_in(dir.path(), &mock, task).await.to_string();
+    assert!(
+        outcome.contains("first") && outcome.contains("absent"),
+        "{outcome}"
+    );
 }

@@ -195,7 +195,7 @@ fn unpinned(root: &Path, subpath: &str, running: &[ContainerSummary]) -> io::Res
         if is_task && sources.any(|source| source != path && path.starts_with(source)) {
             let name = container.names.iter().flatten().next();
             return Err(io::Error::other(format!(
-                "container {} can replace it; mount that container's volume read-only, or run the daemon as root",
+                "needs a root daemon, or a read-only volume in container {}",
                 name.map_or("", |name| name.trim_start_matches('/'))
             )));
         }

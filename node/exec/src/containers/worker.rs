@@ -206,7 +206,7 @@ impl Worker {
                 outcome => return outcome,
             }
         }
-        match self.start(launch).await {
+        match self.start(launch, &[]).await {
             Ok(watched) => {
                 if self.role == Role::Only {
                     self.shared.report_start(self.key).await;

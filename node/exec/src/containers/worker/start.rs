@@ -7,7 +7,8 @@ use std::time::Duration;
 use bollard::errors::Error;
 use bollard::query_parameters::{CreateContainerOptions, StartContainerOptions};
 use starling_runner::launch::Launch;
-use starling_wire::{Container, Outcome, TaskId};
+use starling_runner::protocol::clip;
+use starling_wire::{Container, Outcome, Step, TaskId};
 use tokio::time::{Instant, sleep};
 
 use super::{RETRY_DELAY, Role, START_TIMEOUT, Worker, stop_requested};
@@ -24,8 +25,13 @@ use crate::containers::{
 const BOOT_TIMEOUT: Duration = Duration::from_mins(10);
 
 impl Worker {
-    /// Starts the container. Returns whether the runtime stayed reachable throughout.
-    pub(in crate::containers) async fn start(&mut self, launch: &Launch) -> Result<bool, Outcome> {
+    /// Starts the container once its image and those of `steps` are present. Returns whether the runtime stayed
+    /// reachable throughout.
+    pub(in crate::containers) async fn start(
+        &mut self,
+        launch: &Launch,
+        steps: &[(&Step, Container)],
+    ) -> Result<bool, Outcome> {
         let Some(container) = &launch.container else {
             return Err(Outcome::NotStarted(
                 "the task is not a container".to_owned(),
@@ -36,11 +42,23 @@ impl Worker {
         // The deadline is set by the first connection failure. Until then, the image fetch may take any time.
         let mut until = None;
         let problem = loop {
+            // Keeps one fetch from evicting the result of another.
+            let mut step_images = Vec::new();
             // A stop cancels the preparation but not the creation: once the container may be running, it gets its grace
             // period.
             let prepared = async {
                 anonymous::await_slot(&shared, self.key, container, self.grace).await;
-                prepare(&shared, self.key.0, container, until).await
+                let (client, image) = prepare(&shared, self.key.0, container, until).await?;
+                for (step, container) in steps {
+                    let fetched = image::ensure(&shared, &client, container, self.key.0).await;
+                    step_images.push(fetched.map_err(|error| match error {
+                        StartError::Refused(why) => {
+                            StartError::Refused(clip(&format!("{step}: {why}")))
+                        }
+                        unreachable @ StartError::Unreachable(_) => unreachable,
+                    })?);
+                }
+                Ok((client, image))
             };
             let ready = tokio::select! {
                 biased;
