@@ -2,7 +2,7 @@
 //!
 //! The step begins with the daemon's privileges, and the dynamic loader obeys variables such as `LD_PRELOAD`. A job's
 //! variables therefore reach the step with a prefix, which makes them inert, and get their names back only in the task's
-//! program. Arguments would be visible to every user of the node.
+//! program. Arguments would be visible to every user of the node. The supervisor of a group gets them in the same way.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -12,7 +12,10 @@ use std::{env, fmt, fs, io};
 
 use serde::{Deserialize, Serialize};
 
+use crate::launch::GROUP_VARIABLE;
+
 const PREFIX: &str = "STARLING_FOR_TASK_";
+const GROUP_PREFIX: &str = "STARLING_FOR_GROUP_";
 
 /// A user ID, its primary group and its supplementary groups.
 pub(crate) type UserIds = (u32, u32, Vec<u32>);
@@ -63,6 +66,18 @@ impl TaskContext {
         self.variables.insert(name.into(), value.into());
     }
 
+    /// Turns the variables of a group's supervisor into those of its main program.
+    pub(crate) fn remove_supervisor(&mut self) {
+        if self.variables.remove(OsStr::new(GROUP_VARIABLE)).is_some() {
+            for (name, value) in self.variables.clone() {
+                if let Some(own_name) = unprefixed(&name, GROUP_PREFIX) {
+                    self.variables.remove(&name);
+                    self.set(own_name, value);
+                }
+            }
+        }
+    }
+
     /// Adds the variables to a command that runs the `enter` step.
     pub(crate) fn pass_to_step(&self, step: &mut Command) {
         for (name, value) in &self.variables {
@@ -75,6 +90,25 @@ fn prefixed(name: &OsStr) -> OsString {
     [OsStr::new(PREFIX), name].into_iter().collect()
 }
 
+fn unprefixed<'a>(name: &'a OsStr, prefix: &str) -> Option<&'a OsStr> {
+    name.as_bytes()
+        .strip_prefix(prefix.as_bytes())
+        .map(OsStr::from_bytes)
+}
+
+/// The name under which a variable passes through a group's supervisor. The runner reads and overrides Starling's own.
+pub fn name_in_supervisor(name: String) -> String {
+    match name.starts_with("STARLING_") {
+        true => name,
+        false => format!("{GROUP_PREFIX}{name}"),
+    }
+}
+
+/// In a group's supervisor: gives the task's variables to one of its programs.
+pub fn pass_to_member(program: &mut Command) {
+    restore_names(program.env_remove(GROUP_VARIABLE), GROUP_PREFIX);
+}
+
 /// In the `enter` step: the value of one of the task's variables.
 pub(crate) fn task_variable(name: &str) -> Option<String> {
     env::var(prefixed(name.as_ref())).ok()
@@ -82,11 +116,15 @@ pub(crate) fn task_variable(name: &str) -> Option<String> {
 
 /// In the `enter` step: gives the task's variables to its program. They override those that the step has itself.
 pub(crate) fn pass_to_program(program: &mut Command) {
+    restore_names(program, PREFIX);
+}
+
+fn restore_names(program: &mut Command, prefix: &str) {
     let mut passed = Vec::new();
     for (name, value) in env::vars_os() {
-        if let Some(own_name) = name.as_bytes().strip_prefix(PREFIX.as_bytes()) {
+        if let Some(own_name) = unprefixed(&name, prefix) {
             program.env_remove(&name);
-            passed.push((OsStr::from_bytes(own_name).to_owned(), value));
+            passed.push((own_name.to_owned(), value));
         }
     }
     program.envs(passed);

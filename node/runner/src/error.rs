@@ -74,6 +74,9 @@ pub enum InsideError {
     /// The runner did not reply with the task's environment.
     #[error("the node's runner does not respond; try again")]
     NoRunner,
+    /// The task's process is still in the `enter` step.
+    #[error("the task's program has not started yet; try again")]
+    Starting,
     /// The command names no program.
     #[error("the command is empty")]
     EmptyCommand,

@@ -1,17 +1,20 @@
 //! Runs commands inside a process task: in its directory, with its environment, as its user and within its limits. For
 //! containers, the container runtime does this.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::net::SocketAddr;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
 
 use crate::cgroup::Hierarchies;
 use crate::client::{ExecConfig, Processes};
@@ -24,6 +27,9 @@ use crate::terminal::{Size, Terminal};
 
 /// Maximum size of an output chunk, in bytes.
 const CHUNK_SIZE: usize = 16 * 1024;
+/// Maximum wait for a task's `enter` step.
+const ENTER_TIMEOUT: Duration = Duration::from_secs(15);
+const ENTER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// An interactive command inside a task, with the channels of its client. The command is cancelled when the client
 /// disconnects.
@@ -79,7 +85,7 @@ impl Inside {
     /// Runs a command in the context of a task's main process, without input or output. Fails unless it exits with 0.
     /// Dropping the future kills the command.
     pub async fn run(&self, key: Key, pid: u32, command: &[String]) -> Result<(), InsideError> {
-        let context = self.processes.context(key, pid).await?;
+        let context = self.context(key, pid).await?;
         let mut command = self.command(pid, &context, command)?;
         command
             .stdin(Stdio::null())
@@ -102,7 +108,7 @@ impl Inside {
         pid: u32,
         dialogue: Dialogue,
     ) -> Result<i32, InsideError> {
-        let mut context = self.processes.context(key, pid).await?;
+        let mut context = self.context(key, pid).await?;
         if dialogue.terminal.is_some() && context.get("TERM").is_none() {
             context.set("TERM", "xterm-256color");
         }
@@ -181,6 +187,14 @@ impl Inside {
         }
     }
 
+    async fn context(&self, key: Key, pid: u32) -> Result<TaskContext, InsideError> {
+        let entered = timeout(ENTER_TIMEOUT, await_program(pid, &self.enter_args)).await;
+        entered.map_err(|_| InsideError::Starting)??;
+        let mut context = self.processes.context(key, pid).await?;
+        context.remove_supervisor();
+        Ok(context)
+    }
+
     fn command(
         &self,
         pid: u32,
@@ -230,6 +244,26 @@ impl Inside {
             .current_dir(dir);
         context.pass_to_step(command.as_std_mut());
         Ok(command)
+    }
+}
+
+/// Waits until a task's process has left the `enter` step. Until then it has the runner's user, control groups and
+/// mounts, which a command must not copy.
+async fn await_program(pid: u32, enter_args: &[OsString]) -> Result<(), InsideError> {
+    loop {
+        let line = fs::read_link(format!("/proc/{pid}/cwd"))
+            .and_then(|_| fs::read(format!("/proc/{pid}/cmdline")))
+            .map_err(InsideError::ProcessGone)?;
+        let words = line.split(|byte| *byte == 0).skip(1);
+        let words: Vec<OsString> = words.map(|word| OsStr::from_bytes(word).into()).collect();
+        let plan = words
+            .strip_prefix(enter_args)
+            .and_then(|rest| Plan::from_args(rest.to_vec()));
+        // The line is empty while the kernel loads a program.
+        if !line.is_empty() && plan.is_none_or(|plan| plan.supervise) {
+            return Ok(());
+        }
+        sleep(ENTER_POLL_INTERVAL).await;
     }
 }
 
@@ -308,6 +342,28 @@ fn cgroup_files(pid: u32) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_command_waits_until_the_enter_step_has_executed_the_program() {
+        let enter_args = ["-c", "read line; exec cat"].map(OsString::from);
+        let mut step = Command::new("sh");
+        step.args(&enter_args).args(Plan::default().to_args());
+        let mut step = step.stdin(Stdio::piped()).spawn().expect("a shell");
+        let (pid, mut input) = (
+            step.id().expect("a PID"),
+            step.stdin.take().expect("a pipe"),
+        );
+        let entered = |limit| timeout(limit, await_program(pid, &enter_args));
+        assert!(entered(10 * ENTER_POLL_INTERVAL).await.is_err());
+        input.write_all(b"\n").await.expect("the shell reads");
+        assert!(matches!(entered(ENTER_TIMEOUT).await, Ok(Ok(()))));
+        drop(input);
+        step.wait().await.expect("an exit");
+        assert!(matches!(
+            entered(ENTER_TIMEOUT).await,
+            Ok(Err(InsideError::ProcessGone(_)))
+        ));
+    }
 
     #[test]
     fn the_user_is_parsed_from_proc() {

@@ -11,7 +11,8 @@ pub mod cgroup;
 pub mod client;
 #[doc(hidden)]
 pub mod clock;
-mod context;
+#[doc(hidden)]
+pub mod context;
 mod enter;
 mod error;
 #[doc(hidden)]

@@ -205,3 +205,34 @@ async fn loader_variables_reach_the_program_but_not_the_enter_step() {
     }
     world.end().await;
 }
+
+#[tokio::test]
+async fn loader_variables_reach_the_programs_of_a_group_but_not_its_supervisor() {
+    let world = World::of(1).await;
+    let job = serde_json::json!({
+        "env": {"LD_PRELOAD": "/no/such/library"},
+        "init_steps": [{"name": "first", "command": ["true"]}],
+        "command": ["sleep", "1000"],
+    });
+    let job = serde_json::from_value(job).unwrap();
+    let id = world.client(0).submit(&job).await.unwrap().job;
+    world
+        .job_when(0, &id, |job| job.tasks[0].ready == Some(true))
+        .await;
+    let seen = world.cli(0, &["exec", &id, "--", "env"]).await.ok();
+    assert!(
+        seen.lines()
+            .any(|line| line == "LD_PRELOAD=/no/such/library"),
+        "{seen}"
+    );
+    assert!(
+        !seen.contains("STARLING_GROUP") && !seen.contains("STARLING_FOR"),
+        "{seen}"
+    );
+    world.cli(0, &["stop", &id]).await.ok();
+    world.over(0, &id).await;
+    let logs = world.cli(0, &["logs", &id]).await;
+    let logs = logs.out + &logs.err;
+    assert_eq!(logs.matches("/no/such/library").count(), 2, "{logs}");
+    world.end().await;
+}

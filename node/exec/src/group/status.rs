@@ -8,6 +8,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use starling_runner::context::name_in_supervisor;
 use starling_runner::launch::{GROUP_VARIABLE, Launch};
 use starling_runner::protocol::clip;
 use starling_runner::runner::Key;
@@ -84,6 +85,10 @@ impl ProcessGroups {
             grace_ms: launch.grace_ms,
             status,
         };
+        let variables = std::mem::take(&mut launch.env).into_iter();
+        launch.env = variables
+            .map(|(name, value)| (name_in_supervisor(name), value))
+            .collect();
         launch
             .env
             .insert(GROUP_VARIABLE.to_owned(), serde_json::to_string(&plan)?);

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
+use starling_runner::context::pass_to_member;
 use starling_runner::launch::GROUP_VARIABLE;
 use starling_wire::{Outcome, Readiness, Step};
 use tokio::process::{Child, Command};
@@ -180,10 +181,8 @@ impl Process {
 
 fn command(words: &[String]) -> Command {
     let mut command = Command::new(words.first().map_or("", String::as_str));
-    command
-        .args(words.iter().skip(1))
-        .env_remove(GROUP_VARIABLE)
-        .process_group(0);
+    command.args(words.iter().skip(1)).process_group(0);
+    pass_to_member(command.as_std_mut());
     command
 }
 
