@@ -19,8 +19,9 @@ const MAX_ERROR: u64 = 4 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum SimulatorError {
     #[error(
-        "the simulator `{PROGRAM}` is neither next to `starling` nor on the PATH; install Starling's package, or \
-         build it with `cargo build --release -p {PROGRAM}`"
+        "the simulator `{PROGRAM}` is neither next to `starling` nor on the PATH; install Starling's package, \
+         install both programs with `cargo install --locked --git URL {PROGRAM} --features daemon`, or \
+         build it in a checkout with `cargo build --release -p {PROGRAM}`"
     )]
     Missing,
     #[error("cannot run the simulator `{PROGRAM}`: {0}")]
