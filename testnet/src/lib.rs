@@ -8,12 +8,11 @@
 
 pub mod learn;
 pub mod live;
-pub mod model;
 pub mod play;
 pub mod report;
 pub mod scenario;
 pub mod shrink;
-pub mod validate;
 pub mod workload;
 
+pub use starling_model::{model, validate};
 pub use starling_sim::{case, fuzz, outcome, sim, truth};

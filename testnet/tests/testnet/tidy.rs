@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 /// Each package's directory, and the packages that it may use, without the prefix `starling-`. They are all above it.
 #[rustfmt::skip]
-const ARROWS: [(&str, &str); 34] = [
+const ARROWS: [(&str, &str); 35] = [
     ("testnet/testing", ""),
     ("gossip/units", ""),
     ("placement", ""),
@@ -41,8 +41,9 @@ const ARROWS: [(&str, &str); 34] = [
     ("node/daemon", "api cli content core engine exec fleet gossip http ingress jobfile net placement probe secrets server services spec store trust wire"),
     ("testnet/fuzz", "gossip jobfile request types wire"),
     ("testnet/sim", "engine gossip placement wire"),
+    ("testnet/model", "placement sim"),
     ("testnet/whatif", "api engine gossip placement request sim wire"),
-    ("testnet", "api engine fleet placement probe sim units whatif wire"),
+    ("testnet", "api engine fleet model placement probe sim units whatif wire"),
 ];
 
 /// Packages without a clock, I/O, threads or unseeded randomness.
