@@ -10,6 +10,7 @@ use starling_exec::{ExecEvent, Launch, TaskLimits};
 use starling_runner::cgroup::Hierarchies;
 use starling_testing::skipped;
 use starling_wire::Outcome;
+use starling_wire::labels::MEMORY_CGROUP_REMEDY;
 
 use crate::world::{EVENT_TIMEOUT, World, key, until};
 
@@ -75,7 +76,8 @@ pub(crate) async fn memory_is_limited_and_oom_kills_are_reported() {
     let outcome = world.ended(0).await;
     if let Some(text) = warning(&mut world).await {
         skipped(&text);
-        assert!(text.contains("no memory limits") && text.contains("Delegate=yes"));
+        let has_remedy = text.contains("service install") || text.contains(MEMORY_CGROUP_REMEDY);
+        assert!(text.contains("no memory limits") && has_remedy, "{text}");
         return world.finish().await;
     }
     assert_eq!(outcome, Outcome::OutOfMemory);
@@ -108,7 +110,8 @@ pub(crate) async fn cpu_is_limited() {
     assert_eq!(world.ended(0).await, Outcome::Exited(0));
     if let Some(text) = warning(&mut world).await {
         skipped(&text);
-        assert!(text.contains("no CPU limits") && text.contains("Delegate=yes"));
+        let has_remedy = text.contains("service install");
+        assert!(text.contains("no CPU limits") && has_remedy, "{text}");
         return world.finish().await;
     }
     let seconds = |field: &str| {
