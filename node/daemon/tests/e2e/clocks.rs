@@ -45,7 +45,9 @@ async fn timestamps_follow_the_corrected_clock() {
         );
     }
     let listed = world.cli(0, &["ps", &job]).await.ok();
-    assert!(!listed.contains("8d"), "{listed}");
+    // The last cell is the run time, which includes seconds only below an hour.
+    let ran = listed.split_whitespace().last().unwrap();
+    assert!(ran.ends_with('s'), "{listed}");
     world.cli(0, &["stop", &job]).await.ok();
     world.over(0, &job).await;
     world.end().await;
