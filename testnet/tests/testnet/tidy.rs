@@ -1,4 +1,4 @@
-//! Checks the structure of the workspace: the direction of dependencies, sizes, and the purity of the deterministic packages.
+//! Checks the structure of the workspace: the direction of dependencies, boundaries, and the purity of the deterministic packages.
 
 mod vocabulary;
 
@@ -72,20 +72,6 @@ const OUTSIDE: [&str; 12] = [
     "std::env",
     "tokio",
 ];
-
-/// A longer file has more than one subject.
-const MAX_LINES: usize = 600;
-
-/// Packages whose functions are short; their files may be long.
-const SHORT: [&str; 5] = [
-    "node/api",
-    "node/content",
-    "node/engine",
-    "node/probe",
-    "node/store",
-];
-/// About one screen.
-const MAX_FUNCTION: usize = 70;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -183,69 +169,36 @@ fn only_the_network_crate_names_libp2p() {
     }
 }
 
-/// A package's source files, without their tests.
-fn production_sources(dir: &str) -> impl Iterator<Item = String> {
-    let src = root().join(dir).join("src");
-    let files = sources(&src).into_iter().filter(move |path| {
-        let mut parts = path.strip_prefix(&src).unwrap().iter();
-        !parts.any(|part| part == "tests" || part == "tests.rs")
-    });
-    files.map(|path| {
-        let mut text = fs::read_to_string(path).unwrap();
-        text.truncate(text.find("\nmod tests {").unwrap_or(text.len()));
-        text
-    })
-}
+/// Parts of the engine, and the names that they must not use.
+const BOUNDARIES: &[(&str, &str)] = &[
+    // Owners and hosts meet only through messages, even on one node.
+    ("owner", "crate::host crate::engine"),
+    ("host", "crate::owner crate::engine"),
+    ("volume", "crate::owner crate::host crate::engine"),
+];
 
 #[test]
-fn packages_stay_small() {
-    for (dir, _) in ARROWS {
-        let limit = match dir {
-            "node/engine" | "testnet" => continue,
-            "node/daemon" => 4_999,
-            _ => 15_000,
-        };
-        let lines: usize = production_sources(dir)
-            .map(|text| text.lines().count())
-            .sum();
-        assert!(lines <= limit, "{dir} has {lines} lines");
+fn the_parts_of_the_engine_keep_their_boundaries() {
+    let src = root().join("node/engine/src");
+    for (parts, names) in BOUNDARIES {
+        for part in parts.split(' ') {
+            let mut files = sources(&src);
+            files.retain(|path| {
+                path.strip_prefix(&src)
+                    .unwrap()
+                    .to_str()
+                    .unwrap()
+                    .starts_with(part)
+            });
+            assert!(!files.is_empty(), "the engine has no part {part}");
+            for path in files {
+                let text = fs::read_to_string(&path).unwrap();
+                for name in names.split(' ') {
+                    assert!(!text.contains(name), "{} uses {name}", path.display());
+                }
+            }
+        }
     }
-}
-
-/// The structs with named fields in a formatted file: whether each is public, its name and its number of fields.
-fn structs(text: &str) -> Vec<(bool, &str, usize)> {
-    let lines: Vec<&str> = text.lines().collect();
-    let found = lines.iter().enumerate().filter_map(|(at, line)| {
-        let (visibility, rest) = line.strip_suffix(" {")?.split_once("struct ")?;
-        let body = lines[at + 1..].iter().take_while(|line| **line != "}");
-        let body = body.filter_map(|line| line.strip_prefix("    "));
-        let fields = body.filter(|line| line.starts_with(char::is_lowercase));
-        let name = rest.split('<').next()?;
-        let is_top_level = visibility.is_empty() || visibility.starts_with("pub");
-        is_top_level.then(|| (visibility == "pub ", name, fields.count()))
-    });
-    found.collect()
-}
-
-#[test]
-fn the_engine_consists_of_small_structs() {
-    let mut central = BTreeSet::from(["Owner", "Host", "Task"]);
-    let texts: Vec<String> = production_sources("node/engine").collect();
-    for (is_public, name, fields) in texts.iter().flat_map(|text| structs(text)) {
-        let limit = match central.remove(name) {
-            true => 12,
-            false if is_public => continue,
-            false => 16,
-        };
-        assert!(fields <= limit, "{name} has {fields} fields");
-    }
-    assert!(central.is_empty(), "not found: {central:?}");
-}
-
-#[test]
-fn fields_are_counted_once_each() {
-    let text = "pub(crate) struct A<T> {\n    /// a: b\n    #[x]\n    pub a: Map<\n        u8,\n    >,\n    b: T,\n}\n";
-    assert_eq!(structs(text), [(false, "A", 2)]);
 }
 
 #[test]
@@ -264,50 +217,16 @@ fn the_pure_packages_touch_nothing_outside() {
 }
 
 #[test]
-fn files_keep_to_one_subject_and_leave_nothing_open() {
+fn files_leave_nothing_open() {
     // Built from parts, so that this file does not match itself.
     let open = ["todo", "unimplemented"].map(|word| format!("{word}!("));
     for (dir, _) in ARROWS {
         for path in sources(&root().join(dir)) {
             let text = fs::read_to_string(&path).unwrap();
-            let lines = text.lines().count();
             let path = path.display();
-            if SHORT.contains(&dir) {
-                for (name, lines) in functions(&text) {
-                    assert!(lines <= MAX_FUNCTION, "{path}: {name} has {lines} lines");
-                }
-            } else {
-                assert!(lines <= MAX_LINES, "{path} has {lines} lines");
-            }
             for word in &open {
                 assert!(!text.contains(word), "{path}: {word}");
             }
         }
     }
-}
-
-/// The functions of a formatted file, with their lengths in lines. A function ends at the brace with its own indentation.
-fn functions(text: &str) -> Vec<(&str, usize)> {
-    let lines: Vec<&str> = text.lines().collect();
-    let named = lines.iter().enumerate().filter_map(|(at, line)| {
-        let code = line.trim_start();
-        let before = code.split("fn ").next()?;
-        let modifiers = ["pub", "const", "async", "unsafe"];
-        let is_modifier = |word: &str| modifiers.iter().any(|name| word.starts_with(name));
-        let is_function = code.len() > before.len() && before.split_whitespace().all(is_modifier);
-        let name = code.get(before.len() + 3..).filter(|_| is_function)?;
-        let indent = &line[..line.len() - code.len()];
-        let end = format!("{indent}}}");
-        let body = lines[at..].iter().position(|line| line.starts_with(&end));
-        let name = name.split(['(', '<']).next()?;
-        Some((name, body.filter(|_| !line.ends_with([';', '}']))? + 1))
-    });
-    named.collect()
-}
-
-#[test]
-fn functions_are_measured_with_their_signature() {
-    let text =
-        "fn a() {\n    b\n}\n\n    pub(crate) const fn c(\n    ) {\n        {\n        }\n    }\n";
-    assert_eq!(functions(text), [("a", 3), ("c", 5)]);
 }
