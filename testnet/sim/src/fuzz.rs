@@ -9,6 +9,8 @@ mod copied;
 mod dishonest;
 mod faults;
 mod locked;
+#[doc(hidden)]
+pub mod mixed;
 mod ordered;
 mod remote;
 mod run;
@@ -157,14 +159,17 @@ pub struct Seen {
 /// Runs one seed deterministically, and writes all events to `trace` if given. The error describes the violated
 /// invariant.
 pub fn play(seed: u64, weather: FaultProfile, trace: Option<Sink>) -> Result<Seen, String> {
-    // Report an engine panic like any other failure.
-    let played = catch_unwind(AssertUnwindSafe(|| Run::new(seed, weather, trace).play()));
-    let result = played.unwrap_or_else(|panic| {
+    let result = catch_panic(|| Run::new(seed, weather, trace).play()).flatten();
+    result.map_err(|problem| format!("{}, seed {seed}: {problem}", weather.name()))
+}
+
+/// Reports an engine's panic like any other failure.
+fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-        Err(text.unwrap_or_else(|| "panic without a message".to_owned()))
-    });
-    result.map_err(|problem| format!("{}, seed {seed}: {problem}", weather.name()))
+        text.unwrap_or_else(|| "panic without a message".to_owned())
+    })
 }
 
 /// The former name of [`FaultProfile`].

@@ -5,6 +5,7 @@
 //! directly.
 
 mod agenda;
+mod backups;
 mod batch;
 mod byzantine;
 mod canary;
@@ -12,6 +13,7 @@ mod controls;
 mod disk;
 mod effects;
 mod execute;
+mod facts;
 mod framework;
 mod invariant;
 mod ledger;
@@ -32,9 +34,11 @@ mod sizing;
 mod tally;
 mod trace;
 mod trust;
+mod verdicts;
 mod volumes;
 mod world;
 
+pub(crate) use backups::Backup;
 pub use disk::{Condition, Disk};
 pub use execute::{Durations, End, Runs, SLOW_STOP};
 pub use machine::{Machine, Machines};
@@ -42,5 +46,6 @@ pub use network::Network;
 pub use run::{Watch, run, run_with_replicas};
 pub use signer::SimSigner;
 pub use trace::Sink;
+pub(crate) use verdicts::Verdicts;
 pub use volumes::{VolumeDir, Volumes};
 pub use world::{Loses, Options, World};

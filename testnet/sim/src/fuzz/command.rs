@@ -12,6 +12,7 @@ use std::{fs, io};
 use clap::Parser;
 use serde::Serialize;
 
+use super::mixed::{self, Plan, Report, Strictness};
 use super::{FaultProfile, Seen, play};
 use crate::cli::{FAILED, interrupted, seed_range, threads, trace_to, wrong};
 use crate::progress::Progress;
@@ -30,9 +31,19 @@ pub struct Args {
     #[arg(long, value_name = "A..B", default_value = "0..200")]
     seeds: String,
     /// Fault profiles to run: stormy, lethal, clear, leased, wild, pressed, split, orphaned, racked, worn, updated,
-    /// ordered, copied, shared, targets, remote, batch. The default is all.
+    /// ordered, copied, shared, targets, remote, batch, locked, dishonest. The default is all of these. `mixed` combines
+    /// all features.
     #[arg(long, value_name = "W,..", value_delimiter = ',')]
     weather: Vec<String>,
+    /// Play this plan of the `mixed` profile instead of seeds.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "weather"])]
+    plan: Option<PathBuf>,
+    /// Print failing plans without shrinking them.
+    #[arg(long)]
+    no_shrink: bool,
+    /// Also fail on the open faults that the `mixed` profile lists.
+    #[arg(long)]
+    strict: bool,
     /// Write all events to this file. Requires a single seed and a single fault profile.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
@@ -46,6 +57,55 @@ pub struct Args {
     /// Print JSON instead of a table.
     #[arg(long)]
     json: bool,
+}
+
+/// The source of a campaign's runs.
+enum Source {
+    Profile(FaultProfile),
+    Mixed,
+    Plan(Plan),
+}
+
+impl Source {
+    const fn name(&self) -> &'static str {
+        match self {
+            Self::Profile(profile) => profile.name(),
+            Self::Mixed | Self::Plan(_) => mixed::NAME,
+        }
+    }
+
+    fn play(
+        &self,
+        seed: u64,
+        args: &Args,
+        trace: Option<Sink>,
+        stop: &AtomicBool,
+    ) -> Result<(Seen, Option<Report>), String> {
+        let plan = match self {
+            Self::Profile(profile) => return Ok((play(seed, *profile, trace)?, None)),
+            Self::Mixed => Plan::generate(seed),
+            Self::Plan(plan) => plan.clone(),
+        };
+        let strictness = if args.strict {
+            Strictness::Strict
+        } else {
+            Strictness::Deferring
+        };
+        let failure = match plan.play(strictness, trace) {
+            Ok((seen, report)) => return Ok((seen, Some(report))),
+            Err(failure) => failure,
+        };
+        // A trace belongs to the plan as it was given.
+        let is_final = || args.no_shrink || args.trace.is_some() || stop.load(Ordering::Relaxed);
+        let (plan, failure) = plan.shrink(failure, strictness, &is_final);
+        Err(format!(
+            "mixed, seed {seed}: {failure}\n# Save these lines, and play them with --plan FILE.\n{plan}"
+        ))
+    }
+}
+
+fn read_plan(path: &Path) -> Result<Plan, Box<dyn std::error::Error>> {
+    Ok(fs::read_to_string(path)?.parse()?)
 }
 
 /// Totals for one fault profile.
@@ -62,12 +122,17 @@ struct Line {
     /// Number of tasks stopped for rescheduling to meet a slowdown limit.
     moved: u64,
     failures: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    coverage: Option<Report>,
     #[serde(skip)]
     digests: BTreeMap<u64, u64>,
 }
 
 impl Line {
-    fn add(&mut self, seed: u64, seen: Seen) {
+    fn add(&mut self, seed: u64, (seen, report): (Seen, Option<Report>)) {
+        if let Some(report) = report {
+            self.coverage.get_or_insert_default().add(&report);
+        }
         self.digests.insert(seed, seen.digest);
         self.seeds += 1;
         self.events += seen.events;
@@ -81,7 +146,7 @@ impl Line {
 
 /// Runs the command. The exit code is nonzero if a run failed or a digest differs.
 pub fn main(args: &Args) -> ExitCode {
-    let Some(seeds) = seed_range(&args.seeds) else {
+    let Some(mut seeds) = seed_range(&args.seeds) else {
         let problem = format!(
             "invalid range `{}`; use A..B, for example 0..200",
             args.seeds
@@ -89,7 +154,20 @@ pub fn main(args: &Args) -> ExitCode {
         return wrong(format!("--seeds: {problem}"));
     };
     let mut kinds = Vec::new();
+    if let Some(path) = &args.plan {
+        match read_plan(path) {
+            Ok(plan) => {
+                seeds = plan.seed..=plan.seed;
+                kinds.push(Source::Plan(plan));
+            }
+            Err(error) => return wrong(format!("--plan: {}: {error}", path.display())),
+        }
+    }
     for name in &args.weather {
+        if name == mixed::NAME {
+            kinds.push(Source::Mixed);
+            continue;
+        }
         let Some(weather) = FaultProfile::named(name) else {
             let names: Vec<_> = FaultProfile::ALL
                 .iter()
@@ -97,13 +175,13 @@ pub fn main(args: &Args) -> ExitCode {
                 .collect();
             let known = names.join(", ");
             return wrong(format!(
-                "--weather: unknown fault profile `{name}`; use one of {known}"
+                "--weather: unknown fault profile `{name}`; use one of mixed, {known}"
             ));
         };
-        kinds.push(weather);
+        kinds.push(Source::Profile(weather));
     }
     if kinds.is_empty() {
-        kinds = FaultProfile::ALL.to_vec();
+        kinds = FaultProfile::ALL.map(Source::Profile).into();
     }
     if args.trace.is_some() && (kinds.len() > 1 || seeds.start() != seeds.end()) {
         return wrong("--trace requires a single run; select one with --seeds and --weather");
@@ -116,13 +194,7 @@ pub fn main(args: &Args) -> ExitCode {
         Ok(stop) => stop,
         Err(error) => return wrong(format!("cannot install the Ctrl-C handler: {error}")),
     };
-    let lines = campaign(
-        &kinds,
-        seeds,
-        args.threads.unwrap_or_else(threads),
-        &trace,
-        &stop,
-    );
+    let lines = campaign(&kinds, seeds, args, &trace, &stop);
     let failed: usize = lines.iter().map(|line| line.failures.len()).sum();
     if args.json {
         match serde_json::to_string_pretty(&lines) {
@@ -194,9 +266,9 @@ fn differing(before: &str, now: &str) -> Vec<String> {
 }
 
 fn campaign(
-    kinds: &[FaultProfile],
+    kinds: &[Source],
     seeds: RangeInclusive<u64>,
-    threads: usize,
+    args: &Args,
     trace: &Mutex<Option<Sink>>,
     stop: &AtomicBool,
 ) -> Vec<Line> {
@@ -214,17 +286,17 @@ fn campaign(
         });
         progress.says(weather.name());
         std::thread::scope(|scope| {
-            for _ in 0..threads.max(1) {
+            for _ in 0..args.threads.unwrap_or_else(threads).max(1) {
                 scope.spawn(|| {
                     loop {
                         let seed = next.fetch_add(1, Ordering::Relaxed);
                         let full = |line: &Line| line.failures.len() >= MAX_FAILED;
                         let full = line.lock().is_ok_and(|line| full(&line));
-                        if seed > last || full || stop.load(Ordering::Relaxed) {
+                        if !(first..=last).contains(&seed) || full || stop.load(Ordering::Relaxed) {
                             return;
                         }
                         let trace = trace.lock().ok().and_then(|mut trace| trace.take());
-                        let played = play(seed, *weather, trace);
+                        let played = weather.play(seed, args, trace, stop);
                         if let Ok(mut line) = line.lock() {
                             match played {
                                 Ok(seen) => line.add(seed, seen),
@@ -265,6 +337,9 @@ fn table(lines: &[Line]) -> String {
             line.moved,
             line.failures.len()
         );
+    }
+    for report in lines.iter().flat_map(|line| &line.coverage) {
+        let _ = write!(text, "\n{report}");
     }
     text
 }

@@ -71,6 +71,7 @@ impl World {
                 .iter()
                 .any(|m| m.disk.rows.contains_key(&job_key(*job)))
         };
+        self.verdicts.count("durability", None);
         let jobs = self.fates.accepted.jobs.keys();
         if let Some(job) = jobs.copied().find(|job| !held(job)) {
             self.violated(0, format!("acknowledged job {job} is not on any disk"));

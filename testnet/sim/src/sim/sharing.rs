@@ -68,6 +68,20 @@ impl World {
                 .flat_map(accounted)
                 .any(is_other_version);
         let needs_quota = spec.restart != Restart::Always || is_growth;
+        self.verdicts.count("capacity", None);
+        if spec.sharing.gang {
+            self.verdicts.count("gang", None);
+        }
+        if let Some((_, since)) = self
+            .audit
+            .quotas
+            .get(&spec.project)
+            .filter(|(quota, _)| !quota.is_empty())
+        {
+            let excuse = (!needs_quota).then_some("a replica keeps its allowance");
+            self.verdicts
+                .count("quota", excuse.or_else(|| self.quota_excuse(spec, *since)));
+        }
         let problems = [
             self.overcommitment(at),
             needs_quota
@@ -131,10 +145,21 @@ impl World {
         Some(format!("{sum} thousandths of {resource} {id} are assigned"))
     }
 
+    /// The reason why a quota that was set at `since` does not bind a task.
+    fn quota_excuse(&self, spec: &JobSpec, since: Time) -> Option<&'static str> {
+        if !self.is_calm() {
+            Some("there was a recent fault")
+        } else if self.now.since(since) < QUOTA_DELAY {
+            Some("the quota is new")
+        } else {
+            (!is_guaranteed(spec)).then_some("the task is best-effort")
+        }
+    }
+
     /// Describes the excess over a quota in a resource of which a task has just been given `added`.
     fn quota_excess(&self, spec: &JobSpec, added: &Resources) -> Option<String> {
         let (quota, since) = self.audit.quotas.get(&spec.project)?;
-        if !self.is_calm() || self.now.since(*since) < QUOTA_DELAY || !is_guaranteed(spec) {
+        if self.quota_excuse(spec, *since).is_some() {
             return None;
         }
         // A replica that is being moved counts once.
@@ -205,7 +230,7 @@ impl World {
         }
     }
 
-    pub(super) const fn audit_fault(&mut self) {
+    pub(crate) const fn audit_fault(&mut self) {
         self.audit.last_fault = Some(self.now);
     }
 

@@ -93,6 +93,7 @@ fn sizing_message(frame: &[u8]) -> Option<SizingMessage> {
 
 impl World {
     fn report(&mut self, at: u32, problem: Option<String>) {
+        self.verdicts.count("sizing", None);
         if let Some(problem) = problem {
             self.violated(at, problem);
         }

@@ -32,6 +32,7 @@ use super::signer::SimSigner;
 use super::sizing::SizingAudit;
 use super::tally::Tally;
 use super::trace::Trace;
+use super::verdicts::Verdicts;
 use crate::case;
 use crate::truth::Truth;
 
@@ -104,6 +105,9 @@ pub struct World {
     pub checks_consistency: bool,
     /// Whether `events`, `starts` and `ends` are recorded. Tests need them, but they use too much memory in long runs.
     pub keeps_history: bool,
+    /// The time and the spec of each start, if the history is kept.
+    pub(crate) started: Vec<(Time, Arc<starling_wire::JobSpec>)>,
+    pub(crate) verdicts: Verdicts,
     pub(super) truth: Arc<Truth>,
     pub(super) jobs: Arc<Vec<case::Job>>,
     pub(super) seed: u64,
@@ -175,6 +179,8 @@ impl World {
             fails: None,
             checks_consistency: false,
             keeps_history: true,
+            started: Vec::new(),
+            verdicts: Verdicts::default(),
             truth: options.truth,
             jobs: Arc::default(),
             seed,

@@ -157,11 +157,13 @@ impl World {
         self.audit_start(at, task, spec);
         self.audit_sized_start(at, task, spec);
         if spec.partition == Partition::Stop {
+            self.verdicts.count("at-most-once", None);
             self.check_at_most_once(at, task);
         }
         let machine = self.machines.at_mut(at);
         let node = machine.node;
         if self.keeps_history {
+            self.started.push((self.now, Arc::clone(spec)));
             self.starts.entry(task).or_default().push((self.now, node));
         }
         let started = Input::Task(TaskEvent::Started { task, epoch });

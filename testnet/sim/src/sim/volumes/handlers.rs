@@ -38,6 +38,9 @@ impl World {
         for name in spec.kept_volumes() {
             let written = |machine: &Machine| machine.volumes.disk.get(name)?.written;
             let found = written(self.machines.at(at));
+            if spec.volume_copies.contains_key(name) {
+                self.verdicts.count("volume-data", None);
+            }
             let had_data = |machine: &Machine| machine.volumes.written.contains_key(name);
             if spec.volume_copies.contains_key(name)
                 && found.is_none()

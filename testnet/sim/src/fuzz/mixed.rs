@@ -1,0 +1,25 @@
+//! The composed fuzzer. A seed draws a cluster, jobs, operations and faults independently, and writes them down as a
+//! [`Plan`]. All oracles apply to every plan. A plan that fails is shrunk, and then serves as the regression test.
+
+mod client;
+mod cluster;
+mod deferred;
+mod ending;
+mod faults;
+mod features;
+mod generate;
+mod hosts;
+mod job;
+mod outcomes;
+mod plan;
+mod report;
+mod run;
+mod safety;
+mod shrink;
+
+pub use plan::{Plan, PlanError};
+pub(super) use report::Report;
+pub use run::{Failure, Strictness};
+
+/// The name of this fuzzer among the fault profiles.
+pub(super) const NAME: &str = "mixed";

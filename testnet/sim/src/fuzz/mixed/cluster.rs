@@ -1,0 +1,135 @@
+//! Builds the cluster of a plan.
+
+use std::time::Duration;
+
+use starling_gossip::{LINK_LABEL, METERED, WIRELESS};
+use starling_placement::{Capability, items};
+use starling_wire::NodeId;
+use starling_wire::labels::INGRESS;
+
+use super::plan::{Plan, Step};
+use crate::case::{Latency, Machine};
+use crate::sim::{Options, Sink, World};
+
+/// The capabilities that the generated jobs need, each with the protocol version that introduced it.
+const CAPABILITIES: [(Capability, u32); 8] = [
+    (Capability::PROCESS_VOLUMES, 4),
+    (Capability::VOLUME_COPIES, 4),
+    (Capability::READINESS, 4),
+    (Capability::ENDPOINTS, 4),
+    (Capability::SHARING, 8),
+    (Capability::RESIZING, 9),
+    (Capability::DYNAMIC_PORTS, 9),
+    (Capability::FRAMEWORKS, 9),
+];
+
+pub(super) struct Cluster {
+    /// The present identity of each of the plan's nodes.
+    pub(super) nodes: Vec<NodeId>,
+    /// The identities that nodes get when they are reinstalled.
+    pub(super) spares: Vec<(usize, NodeId)>,
+}
+
+impl Plan {
+    /// The first step with this verb that names a node.
+    pub(super) fn about(&self, verb: &str, node: usize) -> Option<&Step> {
+        self.steps
+            .iter()
+            .find(|step| step.verb == verb && step.nodes.contains(&node))
+    }
+
+    fn setting(&self, verb: &str, key: &str) -> Option<u32> {
+        self.steps.iter().find(|step| step.verb == verb)?.get(key)
+    }
+
+    fn protocol(&self, node: usize) -> Option<u32> {
+        self.about("old", node)?.get("protocol")
+    }
+
+    fn equip(&self, node: usize, machine: &mut Machine) {
+        let is = |verb| self.about(verb, node).is_some();
+        let protocol = self.protocol(node).unwrap_or(u32::MAX);
+        (machine.name, machine.up) = (format!("n{node}"), false);
+        (machine.zone, machine.nat) = (is("remote").into(), is("nat"));
+        if is("small") {
+            machine.capacity.cpu = 1_000;
+        }
+        if let Some(clock) = self.about("clock", node) {
+            machine.clock_ahead = Duration::from_secs(clock.number("ahead").into());
+            machine.clock_rate = f64::from(clock.number("rate")) / 1e3;
+        }
+        if node.is_multiple_of(2) && protocol >= 8 {
+            machine
+                .labels
+                .extend(items::labels("gpu", &["0".to_owned(), "1".to_owned()]));
+        }
+        let mut label =
+            |key: &str, value: &str| machine.labels.push((key.to_owned(), value.to_owned()));
+        for (capability, _) in CAPABILITIES.iter().filter(|(_, since)| *since <= protocol) {
+            label(capability.label, capability.value);
+        }
+        label("rack", &(node % 2).to_string());
+        if let Some(zones) = self.setting("zones", "count") {
+            label("zone", &(node % zones as usize).to_string());
+        }
+        if node < 2 && protocol >= 9 {
+            label(INGRESS, "yes");
+        }
+        if is("metered") || is("wireless") {
+            label(LINK_LABEL, if is("metered") { METERED } else { WIRELESS });
+        }
+    }
+
+    pub(super) fn build(&self, trace: Option<Sink>) -> (World, Cluster) {
+        let count = self.nodes + self.setting("large", "extra").unwrap_or(0) as usize;
+        let reinstalled = self.steps.iter().filter(|step| step.verb == "reinstall");
+        let slots: Vec<usize> = (0..count)
+            .chain(reinstalled.flat_map(|step| step.nodes.clone()))
+            .collect();
+        let mut options = Options::new(slots.len());
+        options.acquaintances = if self.uses("large") { 8 } else { 16 * count };
+        options.config.retention = Duration::from_secs(600);
+        options.config.retry_max = Duration::from_secs(30);
+        for (slot, machine) in slots.iter().zip(&mut options.machines) {
+            self.equip(*slot, machine);
+        }
+        let mut world = World::new(self.seed, options);
+        world.trace_to(trace);
+        world.name_machines();
+        world.checks_consistency = true;
+        world.fails =
+            Some(|spec, index| spec.env.contains_key(super::job::FLAKY) && index % 3 == 0);
+        world.busy = Duration::from_millis(self.setting("batched-input", "ms").unwrap_or(0).into());
+        world.network.duplication =
+            f64::from(self.setting("duplicates", "percent").unwrap_or(0)) / 100.0;
+        if let Some(millis) = self.setting("remote", "ms") {
+            let (near, delay) = (
+                world.network.latency.clone(),
+                Duration::from_millis(millis.into()),
+            );
+            let far = Latency::Uniform(delay, delay * 5 / 4);
+            world.network.latency =
+                Latency::Zones(vec![vec![near.clone(), far.clone()], vec![far, near]]);
+        }
+        let mut all: Vec<(usize, NodeId)> = slots.into_iter().zip(world.listed_nodes()).collect();
+        let (mut admins, mut workers) = (Vec::new(), Vec::new());
+        for (slot, node) in &all {
+            if let Some((machine, protocol)) =
+                world.machines.get_mut(node).zip(self.protocol(*slot))
+            {
+                machine.fixed.protocol = protocol;
+            }
+            match self.about("workers", *slot) {
+                Some(_) => workers.push(*node),
+                None => admins.push(*node),
+            }
+        }
+        if (self.uses("locked") || !workers.is_empty()) && !admins.is_empty() {
+            world.lock(&admins, &workers);
+        }
+        let spares = all.split_off(count);
+        let nodes: Vec<NodeId> = all.into_iter().map(|(_, node)| node).collect();
+        nodes.iter().for_each(|node| world.boot(*node));
+        (world, Cluster { nodes, spares })
+    }
+}

@@ -1,0 +1,64 @@
+//! The one list of open faults. A run that meets one ends there, and the report counts it. `--strict` fails it instead.
+
+use super::{Failure, Plan};
+
+struct OpenFault {
+    description: &'static str,
+    oracle: &'static str,
+    /// A part of the failure's message.
+    symptom: &'static str,
+    /// The plan must use one feature of each group.
+    features: &'static [&'static str],
+}
+
+const OPEN: &[OpenFault] = &[
+    // The cluster does not store the desired state: commands and leases name one job ID.
+    OpenFault {
+        description: "two versions of an exclusive replica overlap",
+        oracle: "exclusive",
+        symptom: "",
+        features: &["update bad-update start"],
+    },
+    OpenFault {
+        description: "an earlier command wins",
+        oracle: "last-command",
+        symptom: "",
+        features: &["scale stop"],
+    },
+    OpenFault {
+        description: "one name gets two jobs",
+        oracle: "replicas",
+        symptom: "several versions",
+        features: &["start"],
+    },
+    // Volumes under combined faults.
+    OpenFault {
+        description: "a restored home ignores newer copies",
+        oracle: "volume-age",
+        symptom: "",
+        features: &["restore"],
+    },
+    OpenFault {
+        description: "a node that has missed a volume's home creates it again",
+        oracle: "invariant",
+        symptom: "with an empty volume",
+        features: &["copies lost-after"],
+    },
+    OpenFault {
+        description: "a restarted minority promotes its copy",
+        oracle: "majority",
+        symptom: "",
+        features: &["reload boot restore reinstall"],
+    },
+];
+
+/// The open fault that explains a failure.
+pub(super) fn find(plan: &Plan, failure: &Failure) -> Option<&'static str> {
+    let uses = |group: &&str| group.split(' ').any(|name| plan.uses(name));
+    let fault = OPEN.iter().find(|it| {
+        it.oracle == failure.oracle
+            && failure.detail.contains(it.symptom)
+            && it.features.iter().all(uses)
+    });
+    fault.map(|it| it.description)
+}

@@ -1,0 +1,180 @@
+//! The end of every run: all faults end, the cluster must settle, and stopping all jobs must leave nothing behind.
+
+use std::time::Duration;
+
+use starling_engine::{Command, Engine, JobState, Target};
+use starling_placement::Amounts;
+
+use super::job;
+use super::run::{Failure, Run, Verdict};
+use crate::fuzz::run::SECOND;
+
+/// Longer than the ten minutes for which a rollback waits for unreachable owners, and a metered node for a comparison.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(1_300);
+/// Time for which a settled cluster is observed.
+const QUIET_SECONDS: u32 = 15;
+/// Maximum frames per second, job and node in a settled cluster. A loop of retries without a delay sends hundreds.
+const MAX_FRAME_RATE: u64 = 20;
+
+impl Run<'_> {
+    pub(super) fn end(&mut self) -> Result<(), Failure> {
+        self.world.remark("step: all faults end");
+        // Pauses and stalls end by themselves, and a leaving node must exit before it can return.
+        for seconds in [1, 30, 1] {
+            self.boot();
+            self.heal();
+            self.wait(seconds * SECOND)?;
+        }
+        self.settle(|run| vec![("views", run.views())])?;
+        for step in self.plan.steps.iter().filter(|step| step.verb == "quota") {
+            for node in &self.cluster.nodes[..self.plan.nodes] {
+                self.world.command(
+                    *node,
+                    Command::SetProject {
+                        name: job::project(step),
+                        weight: None,
+                        quota: Amounts::default(),
+                    },
+                );
+            }
+        }
+        let outcomes = |run: &Self| {
+            run.jobs
+                .values()
+                .flat_map(|job| run.outcomes(job))
+                .collect()
+        };
+        self.settle(outcomes)?;
+        let before = self.world.job_frames();
+        self.wait(QUIET_SECONDS * SECOND)?;
+        let rate = (self.world.job_frames() - before) / u64::from(QUIET_SECONDS);
+        let limit = MAX_FRAME_RATE * (self.jobs.len().max(1) * self.cluster.nodes.len()) as u64;
+        self.record(vec![(
+            "traffic",
+            (rate > limit)
+                .then(|| format!("the settled cluster sends {rate} frames per second"))
+                .into(),
+        )])?;
+        self.settle(outcomes)?;
+        self.settle_with(Self::stop_all, |run| {
+            vec![("leaks", run.leaks()), ("tables", run.tables())]
+        })
+    }
+
+    /// Waits until no oracle objects.
+    pub(super) fn settle(
+        &mut self,
+        judge: impl Fn(&Self) -> Vec<(&'static str, Verdict)>,
+    ) -> Result<(), Failure> {
+        self.settle_with(Self::boot, judge)
+    }
+
+    fn settle_with(
+        &mut self,
+        act: fn(&mut Self),
+        judge: impl Fn(&Self) -> Vec<(&'static str, Verdict)>,
+    ) -> Result<(), Failure> {
+        let deadline = self.world.now() + SETTLE_TIMEOUT;
+        loop {
+            act(self);
+            self.wait(3 * SECOND)?;
+            let verdicts = judge(self);
+            if self.world.now() >= deadline
+                || !verdicts
+                    .iter()
+                    .any(|(_, it)| matches!(it, Verdict::Violated(_)))
+            {
+                return self.record(verdicts);
+            }
+        }
+    }
+
+    fn engines(&self) -> impl Iterator<Item = &Engine> {
+        self.world
+            .live()
+            .filter_map(|machine| machine.engine.as_deref())
+    }
+
+    fn stop_all(&mut self) {
+        let acting = self.engines().flat_map(|engine| {
+            engine
+                .jobs()
+                .filter(|job| job.actor == engine.gossip().me() && job.state == JobState::Active)
+        });
+        for (node, job) in acting.map(|job| (job.actor, job.id)).collect::<Vec<_>>() {
+            self.world.command(node, Command::Stop(Target::Job(job)));
+        }
+    }
+
+    /// Every node sees exactly the running ones as live.
+    pub(super) fn views(&self) -> Verdict {
+        let views = || {
+            if self.plan.uses("large") {
+                String::new()
+            } else {
+                self.world.views()
+            }
+        };
+        (!self.world.has_converged())
+            .then(|| format!("the views are wrong{}", views()))
+            .into()
+    }
+
+    fn leaks(&self) -> Verdict {
+        let mut verdict = Verdict::Holds;
+        for job in self.jobs.values() {
+            let is_open = self.records(job.number).any(|(_, it)| !it.state.is_over());
+            if is_open || self.processes_of(job).next().is_some() {
+                if is_open
+                    || self.erased.is_empty()
+                    || !(self.may_be_lost(job) || job.ids.is_empty())
+                {
+                    return Verdict::Violated(format!(
+                        "{} does not stop{}",
+                        job.spec.name,
+                        self.describe(job)
+                    ));
+                }
+                verdict = Verdict::Excused("all disks with its record were destroyed");
+            }
+        }
+        let mut idle = self.engines().filter(|it| {
+            self.world.machines[&it.gossip().me()]
+                .processes()
+                .next()
+                .is_none()
+        });
+        match idle.find(|it| it.reserved().cpu > 0 || it.holds().next().is_some()) {
+            Some(it) => Verdict::Violated(format!(
+                "{:?} still reserves capacity: {:?}",
+                it.gossip().me(),
+                it.held().collect::<Vec<_>>()
+            )),
+            None => verdict,
+        }
+    }
+
+    /// All admins have the same tables. They accept only some entries from workers.
+    fn tables(&self) -> Verdict {
+        let admins = self
+            .engines()
+            .filter(|it| it.roster().is_admin(&it.gossip().me()));
+        let mut tables = admins.map(|it| {
+            let homes: Vec<_> = it
+                .volumes()
+                .map(|home| (&home.volume, home.term, home.node))
+                .collect();
+            let copies: Vec<_> = it
+                .volume_copies()
+                .map(|copy| (&copy.volume, copy.node, copy.taken))
+                .collect();
+            (it.gossip().me(), (homes, copies))
+        });
+        let first = tables.next();
+        let differing =
+            first.and_then(|first| Some((tables.find(|other| other.1 != first.1)?, first)));
+        differing
+            .map(|(one, other)| format!("the volume tables differ:\n  {one:?}\n  {other:?}"))
+            .into()
+    }
+}

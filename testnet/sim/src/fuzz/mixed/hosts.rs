@@ -1,0 +1,155 @@
+//! Whether a task could start, judged from the machines' real processes and disks, without the scheduler's code.
+
+use std::collections::BTreeSet;
+
+use starling_placement::items;
+use starling_wire::job::Partition;
+use starling_wire::{JobSpec, Restart};
+
+use super::client::Submitted;
+use super::run::Run;
+use crate::sim::Machine;
+
+/// Whether a machine could run a task if it were empty.
+pub(super) fn suits(machine: &Machine, spec: &JobSpec) -> bool {
+    spec.need.fits(&machine.fixed.capacity)
+        && spec
+            .constraints
+            .iter()
+            .all(|it| it.met_by(&machine.fixed.labels))
+}
+
+/// The number of further tasks that certainly fit on a machine beside its services.
+fn vacancies(machine: &Machine, spec: &JobSpec) -> u32 {
+    let services = || {
+        machine
+            .processes()
+            .map(|(_, runs)| runs)
+            .filter(|runs| runs.spec.restart == Restart::Always)
+    };
+    let names = |list: &[String], other: &JobSpec| {
+        other.project == spec.project && list.contains(&other.name)
+    };
+    let repels = |other: &JobSpec| {
+        names(&spec.sharing.apart, other)
+            || (other.project == spec.project && other.sharing.apart.contains(&spec.name))
+            || (spec.sharing.each_node && other.name == spec.name)
+            || spec.expose.iter().any(|port| *port != 0 && other.expose.contains(port))
+            // The simulator cannot know the slowdown that the nodes predict.
+            || spec.max_slowdown.max(other.max_slowdown) > 0
+    };
+    let is_near =
+        spec.sharing.near.is_empty() || services().any(|it| names(&spec.sharing.near, &it.spec));
+    if !suits(machine, spec) || !is_near || services().any(|it| repels(&it.spec)) {
+        return 0;
+    }
+    let free = machine
+        .fixed
+        .capacity
+        .cpu
+        .saturating_sub(services().map(|it| it.size.cpu).sum());
+    let mut tasks = free / spec.cpu_limit.unwrap_or(spec.need.cpu);
+    if !spec.sharing.resources.is_empty() {
+        let used: BTreeSet<_> = services()
+            .filter_map(|it| it.spec.env.get(&items::variable("gpu")))
+            .collect();
+        tasks = tasks.min(2_u32.saturating_sub(used.len() as u32));
+    }
+    if spec.max_slowdown > 0 {
+        tasks.min(1)
+    } else {
+        tasks
+    }
+}
+
+impl Run<'_> {
+    /// The reason why a job cannot start another task, if there is one.
+    pub(super) fn obstacle(&self, job: &Submitted) -> Option<&'static str> {
+        let spec = &job.spec;
+        let is_lost = |owners: &[_]| {
+            2 * owners
+                .iter()
+                .filter(|it| self.destroyed.contains(it))
+                .count()
+                >= owners.len()
+        };
+        if spec.partition == Partition::Stop
+            && !self.destroyed.is_empty()
+            && job.ids.iter().any(|(_, owners)| is_lost(owners))
+        {
+            return Some("half of the lease's owners were destroyed");
+        }
+        let is_released = self.history.started.contains_key(&job.number)
+            && spec.schedule.is_none()
+            && !job.commands.contains("start");
+        if !is_released && !spec.after.iter().all(|after| self.is_complete(&after.name)) {
+            return Some("its dependency does not run");
+        }
+        if let Some(obstacle) = spec
+            .volumes
+            .first()
+            .and_then(|volume| self.volume_obstacle(spec, volume))
+        {
+            return Some(obstacle);
+        }
+        let needed = if spec.sharing.gang { spec.count } else { 1 };
+        let free: u32 = self
+            .world
+            .live()
+            .map(|machine| vacancies(machine, spec))
+            .sum();
+        (free < needed).then_some("no machine has capacity")
+    }
+
+    /// Whether a service runs as many replicas as were ever requested.
+    fn is_complete(&self, name: &str) -> bool {
+        let mut services = self
+            .jobs
+            .values()
+            .filter(|job| job.spec.restart == Restart::Always);
+        services.any(|job| {
+            let most = job
+                .counts
+                .last()
+                .copied()
+                .max(job.spec.sizing.count.and_then(|range| range.max));
+            job.spec.name == name
+                && !job.spec.sharing.each_node
+                && !self.may_be_lost(job)
+                && Some(self.processes_of(job).count() as u32) >= most
+        })
+    }
+
+    fn volume_obstacle(&self, spec: &JobSpec, volume: &str) -> Option<&'static str> {
+        let is_full = |machine: &Machine| suits(machine, spec) && vacancies(machine, spec) == 0;
+        let mut homes = self
+            .world
+            .live()
+            .filter(|it| it.volumes.disk.contains_key(volume));
+        if homes.any(is_full) {
+            return Some("the volume's machine has no capacity");
+        }
+        let erased = self
+            .erased
+            .iter()
+            .filter_map(|node| self.world.machines[node].volumes.written.get(volume));
+        let last_write = *erased.max()?;
+        // The last copies may not have been published.
+        let is_copied = self
+            .world
+            .live()
+            .any(|it| it.copies_of(volume).filter(|at| *at < last_write).count() > 2);
+        let fails_over = spec
+            .volume_copies
+            .values()
+            .any(|it| it.lost_after_ms.is_some())
+            && spec.binding_volumes().next().is_some();
+        let survives = is_copied && fails_over && self.erased.len() == 1;
+        (!survives).then_some("the volume's data was destroyed")
+    }
+
+    /// Whether as many disks were lost as had stored the job at its acknowledgement.
+    pub(super) const fn may_be_lost(&self, job: &Submitted) -> bool {
+        self.erased.len() >= job.disks
+    }
+}

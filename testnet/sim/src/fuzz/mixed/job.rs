@@ -1,0 +1,187 @@
+//! The job that a step submits.
+
+use std::time::Duration;
+
+use starling_placement::Priority;
+use starling_wire::after::{After, Condition};
+use starling_wire::job::{Partition, Reconcile};
+use starling_wire::sizing::{Bounds, PerformanceTarget};
+use starling_wire::update::Order;
+use starling_wire::{CopyPolicy, JobSpec, Readiness, Restart, Schedule, Sizing, Update};
+
+use super::plan::Step;
+use crate::load::{App, Program, Workload};
+use crate::sim::SLOW_STOP;
+
+/// With this variable, every third task fails until the first `retry`.
+pub(super) const FLAKY: &str = "SIM_FLAKY";
+/// The variable that has the job's number in the plan. Versions and scheduled runs inherit it.
+const NUMBER: &str = "SIM_JOB";
+/// Longer than any plan, because the driver cannot renew a job while all its owners are down.
+const KEEP_ALIVE_MS: u64 = 3_600_000;
+
+pub(super) fn number_of(spec: &JobSpec) -> Option<u32> {
+    spec.env.get(NUMBER)?.parse().ok()
+}
+
+pub(super) fn project(step: &Step) -> String {
+    match step.number("project") {
+        0 => String::new(),
+        number => format!("p{number}"),
+    }
+}
+
+pub(super) fn command(millis: u32) -> Vec<String> {
+    vec!["sim".into(), millis.to_string(), "0".into()]
+}
+
+/// A check that passes after this time, or never.
+pub(super) fn readiness(millis: Option<u32>) -> Box<Readiness> {
+    let program = if millis.is_some() { "sim" } else { "never" };
+    Box::new(Readiness {
+        command: vec![program.into(), millis.unwrap_or(0).to_string()],
+        interval_ms: 1_000,
+        timeout_ms: 1_000,
+        ..Readiness::default()
+    })
+}
+
+/// The behaviour of a job that has a target.
+pub(super) fn workload(step: &Step) -> Option<Workload> {
+    Some(match &*step.verb {
+        "web" => {
+            let rate = if step.has("sleep") {
+                0
+            } else {
+                step.number("rate")
+            };
+            Workload::requests(App::new(0.1, 0.05, 16, 1.0), rate.into())
+        }
+        "worker" => Workload::compute(Program {
+            unit: 0.1,
+            ..Program::linear(1.0, f64::INFINITY)
+        }),
+        "deadline" => Workload::compute(Program::amdahl(0.1, 2.0, step.duration().as_secs_f64())),
+        _ => return None,
+    })
+}
+
+pub(super) fn spec(step: &Step) -> JobSpec {
+    let number = step.job.unwrap_or(0);
+    let name = format!("j{number}");
+    let mut spec = match workload(step) {
+        Some(workload) => workload.spec(&name, Duration::from_secs(1)),
+        None => JobSpec {
+            name,
+            command: command(step.get("ms").unwrap_or(u32::MAX)),
+            attempts: 1,
+            ..JobSpec::default()
+        },
+    };
+    spec.class.clone_from(&spec.name);
+    spec.env.insert(NUMBER.into(), number.to_string());
+    (spec.count, spec.need.cpu) = (step.number("count"), step.number("cpu"));
+    match &*step.verb {
+        "service" | "pool" => (spec.restart, spec.attempts) = (Restart::Always, u32::MAX),
+        "gang" => spec.sharing.gang = true,
+        "framework" => spec.batch.offers = true,
+        "schedule" => {
+            spec.schedule = Some(Box::new(Schedule {
+                pattern: "* * * * *".into(),
+                time_zone: "UTC".into(),
+                late_ms: 30_000,
+                ..Schedule::default()
+            }));
+        }
+        "web" | "worker" | "deadline" => spec.set_sizing(sizing(step)),
+        _ => {}
+    }
+    if spec.batch.offers || step.verb == "pool" {
+        spec.batch.keep_alive_ms = Some(KEEP_ALIVE_MS);
+    } else if spec.restart == Restart::Always {
+        let order = if step.has("stop-first") {
+            Order::StopFirst
+        } else {
+            Order::Automatic
+        };
+        spec.update = Some(Box::new(Update {
+            order,
+            watch_ms: 2_000,
+            within_ms: 40_000,
+            ..Update::default()
+        }));
+    }
+    for (key, value) in &step.options {
+        set(&mut spec, step, key, value);
+    }
+    spec.imply_constraints();
+    spec
+}
+
+fn sizing(step: &Step) -> Sizing {
+    let mut sizing = Sizing::default();
+    sizing.cpu = Some(Bounds::new(200, Some(900)));
+    sizing.count = (step.verb != "deadline").then(|| Bounds::new(1, Some(3)));
+    sizing.total = (step.verb == "deadline").then_some(1_000_000);
+    sizing.pipe = step.verb == "worker";
+    sizing.sleep_after_ms = step.get("sleep").map(|seconds| u64::from(seconds) * 1_000);
+    sizing.target = Some(match &*step.verb {
+        "web" => PerformanceTarget::P95(1_000_000),
+        "worker" => PerformanceTarget::Rate(u64::from(step.number("rate")) * 1_000),
+        _ => PerformanceTarget::Finish(60_000),
+    });
+    sizing
+}
+
+fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
+    let number = step.number(key);
+    match key {
+        "project" => spec.project = project(step),
+        "priority" => spec.sharing.priority = Priority::ALL.get(number as usize).copied(),
+        "gpu" => spec.sharing.resources = [("gpu".into(), number)].into(),
+        "after" => spec.after.push(After {
+            name: value.into(),
+            condition: Condition::Started,
+        }),
+        "slow-stop" => {
+            spec.grace_ms = number * 1_000;
+            spec.env.insert(SLOW_STOP.into(), "1".into());
+        }
+        "pinned" => spec.constraints.extend(format!("name={value}").parse()),
+        "max-slowdown" => spec.max_slowdown = number,
+        "at-most-once" => spec.partition = Partition::Stop,
+        "replace-after" => spec.replace_after_ms = u64::from(number) * 1_000,
+        "reconcile" if number == 0 => spec.reconcile = Reconcile::Original,
+        "reconcile" => spec.reconcile = Reconcile::Replacement,
+        "port" => spec.expose.extend(u16::try_from(number)),
+        "near" => spec.sharing.near.push(value.into()),
+        "apart" => spec.sharing.apart.push(value.into()),
+        "spread" => spec.sharing.spread = Some("rack".into()),
+        "volume" => spec.volumes = vec![format!("{}-data", spec.name)],
+        "copies" | "lost-after" => {
+            spec.count = 1;
+            spec.volumes = ["data", "log"]
+                .map(|it| format!("{}-{it}", spec.name))
+                .into();
+            let policy = CopyPolicy {
+                count: step.number("copies").max(step.number("holders")).max(1),
+                every_ms: 5_000,
+                before: String::new(),
+                lost_after_ms: step
+                    .get("lost-after")
+                    .map(|seconds| u64::from(seconds) * 1_000),
+            };
+            spec.volume_copies = spec
+                .volumes
+                .iter()
+                .map(|name| (name.clone(), policy.clone()))
+                .collect();
+        }
+        "each-node" => (spec.sharing.each_node, spec.count) = (true, 1),
+        "ready" => spec.ready = Some(readiness(Some(number))),
+        "max-unavailable" => spec.sharing.max_unavailable = Some(number),
+        "max-parallel" => spec.batch.max_parallel = Some(number),
+        "flaky" => drop(spec.env.insert(FLAKY.into(), "1".into())),
+        _ => {}
+    }
+}

@@ -1,0 +1,240 @@
+//! The oracles that compare each job with the user's commands, once the faults have ended.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use starling_engine::{Job, TaskState};
+use starling_wire::{JobId, Restart};
+
+use super::client::Submitted;
+use super::hosts::suits;
+use super::job::FLAKY;
+use super::run::{Run, Verdict};
+
+/// Maximum time between two runs of a schedule that is due every minute.
+const RUN_INTERVAL: Duration = Duration::from_secs(65);
+
+impl Run<'_> {
+    pub(super) fn outcomes(&self, job: &Submitted) -> Vec<(&'static str, Verdict)> {
+        let Some((id, _)) = job.ids.first() else {
+            return Vec::new();
+        };
+        let mut verdicts = match &job.spec {
+            spec if spec.schedule.is_some() => vec![("schedule", self.schedule(job))],
+            spec if spec.restart == Restart::Always => vec![
+                ("replicas", self.replicas(job)),
+                ("last-command", self.last_command(job)),
+                ("status", self.status(job)),
+            ],
+            spec if spec.batch.offers => vec![("results", self.launches(job, *id))],
+            _ => vec![
+                ("results", self.results(job, *id)),
+                ("announcement", self.announcement(job, *id)),
+            ],
+        };
+        let is_stored = |id: &JobId| self.world.live().any(|machine| machine.stores(*id));
+        let is_lost = self.may_be_lost(job) && !job.ids.iter().all(|(id, _)| is_stored(id));
+        for (_, verdict) in &mut verdicts {
+            match verdict {
+                Verdict::Violated(_) if is_lost => {
+                    *verdict = Verdict::Excused("all disks with its record were destroyed")
+                }
+                Verdict::Violated(problem) => {
+                    *problem = format!("{} {problem}{}", job.spec.name, self.describe(job))
+                }
+                _ => {}
+            }
+        }
+        verdicts
+    }
+
+    /// A missing task is a violation unless it cannot start.
+    fn lacks(&self, job: &Submitted, problem: String) -> Verdict {
+        self.obstacle(job)
+            .map_or(Verdict::Violated(problem), Verdict::Excused)
+    }
+
+    /// One version of a service runs, with a count that the user has requested.
+    fn replicas(&self, job: &Submitted) -> Verdict {
+        let tasks: Vec<_> = self.processes_of(job).map(|(_, task, _)| task).collect();
+        if tasks.iter().any(|task| task.job != tasks[0].job) {
+            return Verdict::Violated("runs in several versions".to_owned());
+        }
+        if tasks.iter().collect::<BTreeSet<_>>().len() < tasks.len() {
+            return Verdict::Violated("runs a task twice".to_owned());
+        }
+        let mut counts = job.counts.clone();
+        if job.spec.sharing.each_node {
+            counts = [self.world.live().filter(|it| suits(it, &job.spec)).count() as u32].into();
+        }
+        counts.extend(
+            job.spec
+                .sizing
+                .count
+                .iter()
+                .flat_map(|it| it.min..=it.max.unwrap_or(it.min)),
+        );
+        counts.extend(
+            (job.commands.contains("stop") || job.spec.sizing.sleep_after_ms.is_some())
+                .then_some(0),
+        );
+        self.compare_count(job, &counts)
+    }
+
+    fn compare_count(&self, job: &Submitted, counts: &BTreeSet<u32>) -> Verdict {
+        let running = self.processes_of(job).count() as u32;
+        let problem = format!("has {running} replicas instead of {counts:?}");
+        match counts.last() {
+            _ if counts.contains(&running) => Verdict::Holds,
+            Some(most) if running < *most => self.lacks(job, problem),
+            _ => Verdict::Violated(problem),
+        }
+    }
+
+    fn last_command(&self, job: &Submitted) -> Verdict {
+        if self
+            .requests
+            .values()
+            .any(|step| step.job == Some(job.number))
+        {
+            Verdict::Excused("a command got no reply")
+        } else if job.is_stopped {
+            self.compare_count(job, &[0].into())
+        } else if job.spec.sharing.each_node || !job.spec.sizing.is_default() {
+            Verdict::Excused("the cluster chooses the count")
+        } else {
+            self.compare_count(job, &[job.count].into())
+        }
+    }
+
+    /// The acting owners show as many running tasks as there are processes.
+    fn status(&self, job: &Submitted) -> Verdict {
+        let acting = self
+            .records(job.number)
+            .filter(|(node, it)| it.actor == *node);
+        let shown: usize = acting.map(|(_, it)| it.counts.running as usize).sum();
+        let real = self.processes_of(job).count();
+        (shown != real)
+            .then(|| format!("is shown with {shown} running tasks, but has {real}"))
+            .into()
+    }
+
+    fn schedule(&self, job: &Submitted) -> Verdict {
+        let last = self.history.started.get(&job.number);
+        if job.commands.contains("stop") {
+            Verdict::Excused("it was stopped")
+        } else if last.is_some_and(|at| self.world.now().since(*at) < RUN_INTERVAL) {
+            Verdict::Holds
+        } else {
+            self.lacks(job, "has missed a run".to_owned())
+        }
+    }
+
+    fn launches(&self, job: &Submitted, id: JobId) -> Verdict {
+        let is_served = |it: &Job| it.counts.ended() >= job.spec.count;
+        match self.world.records(id).all(|(_, it)| is_served(it)) {
+            true => Verdict::Holds,
+            false => self.lacks(job, "has not finished its launches".to_owned()),
+        }
+    }
+
+    /// A batch job finishes, and all owners show the results that its processes had.
+    fn results(&self, job: &Submitted, id: JobId) -> Verdict {
+        let records: Vec<&Job> = self.world.records(id).map(|(_, it)| it).collect();
+        if !self.history.finished.contains(&id) || records.iter().any(|it| !it.state.is_over()) {
+            return self.lacks(job, "has not finished".to_owned());
+        }
+        if records.iter().any(|it| it.counts != records[0].counts) {
+            return Verdict::Violated("has different results on its owners".to_owned());
+        }
+        let mut tasks = records
+            .iter()
+            .flat_map(|it| (0..).map(|index| it.task_id(index)).zip(&it.tasks));
+        let wrong = tasks.find(|(id, task)| match task.state {
+            TaskState::Succeeded => !self
+                .world
+                .ends
+                .get(id)
+                .into_iter()
+                .flatten()
+                .any(|end| end.outcome.is_success()),
+            TaskState::Failed => !job.spec.env.contains_key(FLAKY),
+            _ => !job.commands.contains("stop"),
+        });
+        wrong
+            .map(|(id, task)| {
+                format!(
+                    "shows task {} as {:?} ({:?})",
+                    id.index, task.state, task.outcome
+                )
+            })
+            .into()
+    }
+
+    /// The end of a job is announced, and by no node twice.
+    fn announcement(&self, job: &Submitted, id: JobId) -> Verdict {
+        if !self.history.finished.contains(&id) {
+            return Verdict::Excused("it cannot finish");
+        }
+        let Some(nodes) = self.history.announced.get(&id) else {
+            let starts = self.world.starts.iter().filter(|(task, _)| task.job == id);
+            let since = starts
+                .filter_map(|(_, all)| Some(all.first()?.0))
+                .max()
+                .unwrap_or_default();
+            return match self.world.was_killed(&self.erased, since)
+                || self.world.wrote_unconfirmed(&self.world.nodes(), since)
+            {
+                true => Verdict::Excused("an owner may have failed between storing and announcing"),
+                false => Verdict::Violated("has finished without an announcement".to_owned()),
+            };
+        };
+        if nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len() {
+            Verdict::Holds
+        } else if job.spec.env.contains_key(FLAKY) || job.spec.sharing.gang {
+            Verdict::Excused("it may have been reopened")
+        } else if nodes.iter().any(|node| self.erased.contains(node)) {
+            Verdict::Excused("the announcer's disk was restored")
+        } else {
+            Verdict::Violated(format!("was announced by {nodes:?}"))
+        }
+    }
+
+    /// The processes and records of a job, for a failure's message.
+    pub(super) fn describe(&self, job: &Submitted) -> String {
+        let mut text = String::new();
+        for (machine, task, _) in self.processes_of(job).take(8) {
+            let _ = write!(text, "\n  {:?} runs {task}", machine.node);
+        }
+        for (node, it) in self
+            .records(job.number)
+            .filter(|(_, it)| it.spec.run_of.is_none() || !it.state.is_over())
+        {
+            let Job {
+                id,
+                state,
+                actor,
+                term,
+                owners,
+                counts,
+                ..
+            } = it;
+            let _ = write!(
+                text,
+                "\n  {node:?}: {id} is {state:?}, {actor:?} of {owners:?} acts in term {term}, {} of {} run, {} start, {} succeeded",
+                counts.running,
+                it.wanted(),
+                counts.starting,
+                counts.succeeded
+            );
+            if it.is_updating() {
+                let _ = write!(text, ", {:?}", it.update);
+            }
+            if let Some((_, waits)) = &it.waits {
+                let _ = write!(text, ", waits for {waits}");
+            }
+        }
+        text
+    }
+}

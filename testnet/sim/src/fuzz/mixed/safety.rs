@@ -1,0 +1,188 @@
+//! The oracles that must hold at all times. The world checks further invariants after each event.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use starling_engine::{Event, EventKind, TaskState};
+use starling_wire::job::Partition;
+use starling_wire::{JobId, NodeId, Restart, TaskId, Time};
+
+use super::client::Submitted;
+use super::job::number_of;
+use super::run::{Failure, Run, Verdict};
+use crate::sim::{Machine, Runs};
+
+/// Time in which a node notices that it is in a minority, and completes a promotion that began before.
+const DETECTION_TIME: Duration = Duration::from_secs(15);
+
+/// Observations of the run so far.
+#[derive(Default)]
+pub(super) struct History {
+    /// Number of the world's events and starts that have been judged.
+    events: usize,
+    starts: usize,
+    /// The last start of each of the plan's jobs.
+    pub(super) started: BTreeMap<u32, Time>,
+    /// The nodes that announced the end of each job.
+    pub(super) announced: BTreeMap<JobId, Vec<NodeId>>,
+    /// The jobs that an owner has shown as finished.
+    pub(super) finished: BTreeSet<JobId>,
+    /// Since when each node has been partitioned from most machines.
+    minorities: BTreeMap<NodeId, Time>,
+    /// Restored volumes of which another machine had a newer copy, with the time of their last write.
+    outdated: BTreeMap<(NodeId, String), Time>,
+}
+
+impl Run<'_> {
+    pub(super) fn check_safety(&mut self) -> Result<(), Failure> {
+        self.observe();
+        let mut verdicts = Vec::new();
+        for (_, spec) in &self.world.started[self.history.starts..] {
+            for after in &spec.after {
+                let is_early = !self
+                    .world
+                    .started
+                    .iter()
+                    .any(|(_, other)| other.name == after.name);
+                verdicts.push((
+                    "order",
+                    is_early
+                        .then(|| format!("{} started before {}", spec.name, after.name))
+                        .into(),
+                ));
+            }
+        }
+        for (_, node, event) in &self.world.events[self.history.events..] {
+            verdicts.extend(self.majority(*node, event).map(|it| ("majority", it)));
+        }
+        (self.history.starts, self.history.events) =
+            (self.world.started.len(), self.world.events.len());
+        for (machine, task, runs) in self.world.processes() {
+            if runs.began > self.world.now() {
+                verdicts.push(("status", self.early_status(machine, task, runs).into()));
+            }
+            if !runs.spec.volume_copies.is_empty() {
+                verdicts.push(("volume-age", self.outdated_data(machine, runs).into()));
+            }
+        }
+        verdicts.extend(
+            self.jobs
+                .values()
+                .filter_map(|job| Some(("exclusive", self.exclusive(job)?))),
+        );
+        self.record(verdicts)
+    }
+
+    fn observe(&mut self) {
+        let (world, history) = (&self.world, &mut self.history);
+        for (at, spec) in &world.started[history.starts..] {
+            history
+                .started
+                .extend(number_of(spec).map(|number| (number, *at)));
+        }
+        for (_, node, event) in &world.events[history.events..] {
+            if let (EventKind::JobFinished, Some(job)) = (event.kind, event.job) {
+                history.announced.entry(job).or_default().push(*node);
+            }
+        }
+        let records = world
+            .live()
+            .flat_map(|it| &it.engine)
+            .flat_map(|it| it.jobs());
+        history
+            .finished
+            .extend(records.filter(|job| job.state.is_over()).map(|job| job.id));
+        for node in &self.cluster.nodes[..self.plan.nodes] {
+            let apart = world
+                .live()
+                .filter(|other| !world.connects(*node, other.node));
+            if 2 * apart.count() > self.cluster.nodes.len() {
+                history
+                    .minorities
+                    .entry(*node)
+                    .or_insert_with(|| world.now());
+            } else {
+                history.minorities.remove(node);
+            }
+        }
+    }
+
+    pub(super) fn note_restored(&mut self, node: NodeId) {
+        for (name, dir) in &self.world.machines[&node].volumes.disk {
+            let newest = self.world.live().flat_map(|it| it.copies_of(name)).max();
+            if let Some(written) = dir.written.filter(|_| newest > dir.written) {
+                self.history.outdated.insert((node, name.clone()), written);
+            }
+        }
+    }
+
+    /// No owner shows a task as running before its process has started.
+    fn early_status(&self, machine: &Machine, id: TaskId, runs: &Runs) -> Option<String> {
+        let (owner, _) = self.world.records(id.job).find(|(_, job)| {
+            job.task(id.index).is_some_and(|task| {
+                (task.state, task.node, task.epoch)
+                    == (TaskState::Running, Some(machine.node), runs.epoch)
+            })
+        })?;
+        Some(format!(
+            "{owner:?} shows {}.{} as running before its process has started",
+            runs.spec.name, id.index
+        ))
+    }
+
+    /// A task does not continue from a backup while a newer copy exists.
+    fn outdated_data(&self, machine: &Machine, runs: &Runs) -> Option<String> {
+        let name = runs.spec.volumes.first()?;
+        let written = self.history.outdated.get(&(machine.node, name.clone()))?;
+        (machine.volumes.found.get(name) == Some(written)).then(|| {
+            format!(
+                "{:?} uses {name} of {written}, although a newer copy exists",
+                machine.node
+            )
+        })
+    }
+
+    /// The minority side of a partition promotes no copy.
+    fn majority(&self, node: NodeId, event: &Event) -> Option<Verdict> {
+        let is_failover = event.kind == EventKind::VolumeMoved && event.detail.contains("is lost");
+        is_failover.then(|| match self.history.minorities.get(&node) {
+            None => Verdict::Holds,
+            Some(since) if self.world.now().since(*since) < DETECTION_TIME => {
+                Verdict::Excused("the partition has just begun")
+            }
+            Some(_) => {
+                Verdict::Violated(format!("{node:?} is in a minority, but {}", event.detail))
+            }
+        })
+    }
+
+    /// Two versions of a single replica do not run at once if it is at-most-once, or in the same volume.
+    fn exclusive(&self, job: &Submitted) -> Option<Verdict> {
+        let (spec, is_leased) = (&job.spec, job.spec.partition == Partition::Stop);
+        let is_single = spec.restart == Restart::Always
+            && job.counts.last() == Some(&1)
+            && !spec.sharing.each_node;
+        if !is_single || (!is_leased && spec.volumes.is_empty()) {
+            return None;
+        }
+        let overlap = self.processes_of(job).find(|(here, one, _)| {
+            self.processes_of(job).any(|(there, other, _)| {
+                one.job != other.job && (is_leased || here.node == there.node)
+            })
+        });
+        Some(
+            overlap
+                .map(|_| format!("two versions of {} run at once", spec.name))
+                .into(),
+        )
+    }
+
+    pub(super) fn processes_of(
+        &self,
+        job: &Submitted,
+    ) -> impl Iterator<Item = (&Machine, TaskId, &Runs)> {
+        self.world
+            .processes()
+            .filter(|(.., runs)| number_of(&runs.spec) == Some(job.number))
+    }
+}
