@@ -2,11 +2,11 @@
 //! record's sender, then from its own node or any other peer.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde_bytes::ByteBuf;
 use starling_types::gossip::{GossipMessage, MAX_STATICS};
 use starling_types::{NodeId, NodeStatic, Record, StaticHash, Time};
+use starling_units::Backoff;
 
 use crate::statics::{Accepted, Missing};
 use crate::timers::Timer;
@@ -15,12 +15,10 @@ use crate::{Gossip, Output};
 
 /// Approximate encoded size of a static part, in bytes.
 pub(crate) const STATIC_BYTES: usize = 350;
-/// Initial interval between requests for a missing part.
-const FETCH_INTERVAL: Duration = Duration::from_millis(500);
+/// Intervals between requests for a missing part.
+const RETRY: Backoff = Backoff::millis(500, 32_000);
 /// Number of attempts before exponential backoff starts in a large cluster, where no linked peer may have the part.
 const ATTEMPTS_BEFORE_BACKOFF: u32 = 4;
-/// Maximum number of times that the retry interval doubles.
-const MAX_DOUBLINGS: u32 = 6;
 /// Number of failed attempts after which a member of a large view is evicted in favour of a usable one.
 const MAX_ATTEMPTS: u32 = 6;
 
@@ -102,9 +100,9 @@ impl Gossip {
         let mut by_target: BTreeMap<NodeId, Vec<StaticHash>> = BTreeMap::new();
         let mut space = self.budget.available(now) / STATIC_BYTES;
         let soonest = if space > 0 {
-            now + FETCH_INTERVAL
+            now + RETRY.first
         } else {
-            now + FETCH_INTERVAL.max(self.budget.wait(now, STATIC_BYTES))
+            now + RETRY.first.max(self.budget.wait(now, STATIC_BYTES))
         };
         for (hash, missing) in self.statics.missing_mut() {
             if missing.due > now {
@@ -128,12 +126,9 @@ impl Gossip {
             let doubled = if self.links.full {
                 0
             } else {
-                missing
-                    .asked
-                    .saturating_sub(ATTEMPTS_BEFORE_BACKOFF)
-                    .min(MAX_DOUBLINGS)
+                missing.asked.saturating_sub(ATTEMPTS_BEFORE_BACKOFF)
             };
-            missing.due = now + FETCH_INTERVAL * (1 << doubled);
+            missing.due = now + RETRY.nth(doubled);
             missing.asked = missing.asked.saturating_add(1);
             asked.push(*hash);
         }
@@ -158,14 +153,14 @@ impl Gossip {
             if hashes.len() < space.min(MAX_STATICS) && missing.asked == 0 && missing.source == from
             {
                 missing.asked = 1;
-                missing.due = now + FETCH_INTERVAL;
+                missing.due = now + RETRY.first;
                 hashes.push(*hash);
             }
         }
         if !hashes.is_empty() {
             self.send(now, from, GossipMessage::Fetch(hashes), false, out);
         }
-        self.timers.set_sooner(Timer::Statics, now + FETCH_INTERVAL);
+        self.timers.set_sooner(Timer::Statics, now + RETRY.first);
     }
 
     /// Switches to the static part that a new record refers to. The old part stays visible until the new one arrives.

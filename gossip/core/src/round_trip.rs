@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use starling_types::Time;
+use starling_units::Backoff;
 
 /// A link is near if one round trip has taken less than this. A busy process only lengthens round trips.
 const NEAR: Duration = Duration::from_millis(5);
@@ -75,8 +76,7 @@ impl RoundTrip {
             self.smoothed = (7 * self.smoothed + sample) / 8;
         }
         self.is_far |= self.samples >= FAR_SAMPLES;
-        let factor = 2_u32.saturating_pow(self.samples - 1);
-        Some(FIRST_INTERVAL.saturating_mul(factor).min(MAX_INTERVAL))
+        Some(Backoff::new(FIRST_INTERVAL, MAX_INTERVAL).nth(self.samples - 1))
     }
 
     pub(crate) const fn on_timed_out(&mut self, now: Time) {

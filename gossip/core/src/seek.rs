@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use starling_types::gossip::GossipMessage;
 use starling_types::{NodeId, Time};
+use starling_units::Backoff;
 
 use crate::timers::Timer;
 use crate::view::MemberState;
@@ -14,10 +15,8 @@ use crate::{Gossip, Output};
 
 /// A peer that dials in order to send a message introduces itself within this time.
 const GREETING_DELAY: Duration = Duration::from_millis(25);
-/// Initial retry delay of an unanswered request. It doubles with each attempt.
-const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Maximum number of doublings, which limits the delay to 32 s.
-const MAX_DOUBLINGS: u32 = 7;
+/// Retry delays of an unanswered request.
+const RETRY: Backoff = Backoff::millis(250, 32_000);
 /// Number of peers asked at a time.
 const REQUEST_FANOUT: usize = 3;
 /// Maximum number of members requested at a time.
@@ -140,7 +139,7 @@ impl Gossip {
             };
             self.send(now, node, ask, true, out);
         }
-        let pause = INITIAL_RETRY_DELAY * (1 << self.detect.sought.min(MAX_DOUBLINGS));
+        let pause = RETRY.nth(self.detect.sought);
         self.detect.sought = self.detect.sought.saturating_add(1);
         self.timers.set(Timer::Seek, now + pause);
     }

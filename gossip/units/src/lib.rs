@@ -1,6 +1,11 @@
-//! The parsers of durations and sizes that all flags and files share.
+//! The parsers of durations and sizes that all flags and files share, and the delays between retries.
+
+mod backoff;
 
 use std::time::Duration;
+
+#[doc(hidden)]
+pub use backoff::Backoff;
 
 /// An error from parsing a duration or a size.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -12,6 +12,7 @@ use starling_api::{
     Client, EventKind, EventQuery, JobDetail, JobRequest, JobSummary, RestartPolicy, Submitted,
     TaskState,
 };
+use starling_units::Backoff;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
@@ -24,7 +25,7 @@ use crate::updates::whole_job;
 use crate::{collect, logs, output, signals, units, values};
 
 /// Initial and maximum polling interval. Events report completion immediately; polling covers missed events.
-const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
+const POLL_INTERVAL: Backoff = Backoff::millis(5, 1_000);
 /// Interval between progress updates on a terminal, and otherwise.
 const PROGRESS_INTERVAL: (Duration, Duration) =
     (Duration::from_millis(200), Duration::from_secs(5));
@@ -268,7 +269,7 @@ async fn ended(client: &Client, job: &str) -> Result<(), CliError> {
         new_only: true,
     };
     let mut events = client.events(&query).await.ok();
-    let mut pause = POLL_INTERVAL.0;
+    let mut pause = POLL_INTERVAL.first;
     let mut reconnect = Reconnect::default();
     loop {
         match client.job_summary(job).await {
@@ -278,15 +279,15 @@ async fn ended(client: &Client, job: &str) -> Result<(), CliError> {
             Err(error) => return Err(error.into()),
         }
         let Some(stream) = &mut events else {
-            tokio::time::sleep(POLL_INTERVAL.1).await;
+            tokio::time::sleep(POLL_INTERVAL.max).await;
             events = client.events(&query).await.ok();
             continue;
         };
         match tokio::time::timeout(pause, stream.next()).await {
-            Ok(Some(Ok(_))) => pause = POLL_INTERVAL.0,
+            Ok(Some(Ok(_))) => pause = POLL_INTERVAL.first,
             // The daemon ended the stream; it may be restarting.
             Ok(Some(Err(_)) | None) => events = None,
-            Err(_) => pause = (pause * 2).min(POLL_INTERVAL.1),
+            Err(_) => pause = POLL_INTERVAL.after(pause),
         }
     }
 }

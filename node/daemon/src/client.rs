@@ -16,13 +16,14 @@
 
 mod definition;
 
+use starling_units::Backoff;
 use std::time::Duration;
 
 pub use definition::JobDefinition;
 pub use starling_api::*;
 
 /// Initial and maximum interval between the requests of [`wait`].
-const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+const POLL_INTERVAL: Backoff = Backoff::millis(10, 1_000);
 /// How long [`wait`] tolerates errors. It covers a reload of the daemon, and the failover of a job's owner.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -44,7 +45,7 @@ pub fn connect() -> Result<Client, ConnectError> {
 pub async fn wait(client: &Client, job: &str) -> Result<JobDetail, ClientError> {
     // A name may later refer to another job.
     let id = client.job_summary(job).await?.id;
-    let (mut interval, mut answered) = (POLL_INTERVAL.0, tokio::time::Instant::now());
+    let (mut interval, mut answered) = (POLL_INTERVAL.first, tokio::time::Instant::now());
     loop {
         match finished(client, &id).await {
             Ok(Some(job)) => return Ok(job),
@@ -53,7 +54,7 @@ pub async fn wait(client: &Client, job: &str) -> Result<JobDetail, ClientError> 
             Err(_) => {}
         }
         tokio::time::sleep(interval).await;
-        interval = POLL_INTERVAL.1.min(interval * 2);
+        interval = POLL_INTERVAL.after(interval);
     }
 }
 

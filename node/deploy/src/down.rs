@@ -86,7 +86,7 @@ impl Deployer<'_> {
         self.note(&format!("stopping {}", job.summary.qualified_name()));
         self.stop(id).await?;
         let (begin, limit) = (Instant::now(), stop_timeout(&job.spec));
-        let (mut pause, mut last_busy) = (POLL_INTERVAL.0, begin);
+        let (mut pause, mut last_busy) = (POLL_INTERVAL.first, begin);
         let outcome = loop {
             let now = self.client.job_summary(id).await?;
             if now.state.is_over() {
@@ -103,7 +103,7 @@ impl Deployer<'_> {
                 )));
             }
             sleep(pause).await;
-            pause = (pause * 2).min(POLL_INTERVAL.1);
+            pause = POLL_INTERVAL.after(pause);
         };
         let done = Applied::new(id, name, PlanAction::Removed);
         self.report(&done, outcome);

@@ -10,6 +10,7 @@ use starling_api::{
 };
 use starling_jobfile::desired_jobs::DesiredJob;
 use starling_spec::{After, Condition};
+use starling_units::Backoff;
 use tokio::time::Instant;
 
 use crate::plan::pipeline::{earlier, order};
@@ -21,8 +22,7 @@ use crate::{DeployError, Deployer};
 /// Default time to wait for a job's dependencies.
 pub const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(600);
 /// Initial and maximum interval between job status requests.
-pub(crate) const POLL_INTERVAL: (Duration, Duration) =
-    (Duration::from_millis(20), Duration::from_millis(500));
+pub(crate) const POLL_INTERVAL: Backoff = Backoff::millis(20, 500);
 /// Time after which a wait is announced.
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
 /// Maximum time after its start for a container with a health check to report its health.
@@ -369,7 +369,7 @@ impl Rollout<'_> {
         mut holds: impl FnMut(&JobDetail) -> Result<bool, DeployError>,
     ) -> Result<Result<(), ()>, DeployError> {
         let deadline = Instant::now() + limit;
-        let mut pause = POLL_INTERVAL.0;
+        let mut pause = POLL_INTERVAL.first;
         loop {
             if holds(&self.deployer.client.job(job).await?)? {
                 return Ok(Ok(()));
@@ -378,7 +378,7 @@ impl Rollout<'_> {
                 return Ok(Err(()));
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(POLL_INTERVAL.1);
+            pause = POLL_INTERVAL.after(pause);
         }
     }
 

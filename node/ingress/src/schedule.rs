@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use starling_units::Backoff;
 use starling_wire::NodeId;
 
 use crate::acme::Suggestion;
@@ -38,7 +39,7 @@ pub(crate) struct FailedOrders {
 impl FailedOrders {
     /// Records a failed order. The delay doubles from `first` to `max`. The CA's `retry_after` may exceed that.
     pub(crate) fn fail(&mut self, now: u64, (first, max): (u64, u64), retry_after: u64) {
-        self.backoff_end = now + (first << self.failed.min(16)).min(max);
+        self.backoff_end = now + Backoff::seconds(first, max).nth(self.failed).as_secs();
         self.not_before = now + retry_after.min(MAX_RETRY_AFTER);
         self.failed = self.failed.saturating_add(1);
         self.last = now;

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use starling_units::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -46,7 +47,7 @@ pub async fn deliver(target: &Target, mut incoming: mpsc::Receiver<Notification>
                 true => backoff,
                 false => delay.clamp(MIN_INTERVAL, MAX_AGE),
             };
-            backoff = (2 * backoff).min(MAX_BACKOFF);
+            backoff = Backoff::new(MIN_INTERVAL, MAX_BACKOFF).after(backoff);
             queue.expire(Instant::now());
         } else {
             backoff = MIN_INTERVAL;

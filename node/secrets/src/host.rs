@@ -10,6 +10,7 @@ use starling_engine::Engine;
 use starling_exec::Launch;
 use starling_spec::{JobSpec, SecretRef};
 use starling_types::ids::{JobId, NodeId, TaskId};
+use starling_units::Backoff;
 use tokio::time::sleep;
 
 use crate::copies::Need;
@@ -20,7 +21,7 @@ use crate::{Key, Sealed, Secrets, lock};
 /// Number of admins that are asked for a value. Those after the holders may store it until a repair has finished.
 const MAX_ASKED: usize = 8;
 /// Initial and maximum delay between attempts to obtain a value.
-const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+const RETRY_DELAY: Backoff = Backoff::millis(50, 2_000);
 /// Interval between checks for copies that are no longer needed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -107,7 +108,7 @@ impl Secrets {
         if let Some(value) = copy.await? {
             return Ok(value);
         }
-        let mut delay = RETRY_DELAY.0;
+        let mut delay = RETRY_DELAY.first;
         let sealed = loop {
             let error = match self.request(task, id).await {
                 Ok(sealed) => break sealed,
@@ -115,12 +116,12 @@ impl Secrets {
                 Err(error) => error,
             };
             let reason = format!("the secret {id}: {}", error.message);
-            if delay < RETRY_DELAY.1 && delay * 2 >= RETRY_DELAY.1 {
+            if delay < RETRY_DELAY.max && delay * 2 >= RETRY_DELAY.max {
                 tracing::warn!(%task, "a task waits for {reason}");
             }
             *lock(&wait.reason) = Some(reason);
             sleep(delay).await;
-            delay = (delay * 2).min(RETRY_DELAY.1);
+            delay = RETRY_DELAY.after(delay);
         };
         let id = id.clone();
         self.blocking(move |shared| {

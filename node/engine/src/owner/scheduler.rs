@@ -39,7 +39,7 @@ use crate::demand::asks_hosts;
 use crate::job::{QueueKey, Task};
 use crate::partitions::PartitionLog;
 use accounts::Accounts;
-use candidates::{Backoff, Failing};
+use candidates::{Distrusted, Failing};
 use gang::Gangs;
 use holds::Holds;
 use pending_claims::PendingClaims;
@@ -65,7 +65,7 @@ pub(super) struct Scheduler {
     /// Moving average of the run time of successful tasks.
     mean_service: Duration,
     predictions: Predictions,
-    backoff: Backoff,
+    backoff: Distrusted,
     failing: Failing,
     /// For each volume without a home, the task whose start creates it.
     volume_makers: BTreeMap<String, TaskId>,
@@ -87,7 +87,7 @@ impl Default for Scheduler {
             requests: 0,
             mean_service: Duration::from_secs(1),
             predictions: Predictions::default(),
-            backoff: Backoff::default(),
+            backoff: Distrusted::default(),
             failing: Failing::default(),
             volume_makers: BTreeMap::new(),
             holds: Holds::default(),

@@ -25,7 +25,7 @@ impl Backoff {
     /// The delay after a run of this duration, and the line that announces it in the task's log.
     pub(crate) fn next(&mut self, ran: Duration, outcome: &Outcome) -> (Duration, String) {
         self.0 = match ran < MAX_BACKOFF {
-            true => (self.0 * 2).clamp(MIN_BACKOFF, MAX_BACKOFF),
+            true => starling_units::Backoff::new(MIN_BACKOFF, MAX_BACKOFF).after(self.0),
             false => MIN_BACKOFF,
         };
         let line = format!(

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_units::Backoff;
 use tokio::io::Interest;
 use tokio::sync::mpsc::Sender;
 use tokio::time::sleep;
@@ -15,7 +16,7 @@ use crate::protocol::{Event, should_retry};
 use crate::{clock, procfs};
 
 /// Initial and maximum delay between attempts to reach a runner.
-const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const RETRY_DELAY: Backoff = Backoff::millis(100, 5_000);
 /// Number of polls for the exit of a runner that is shutting down, and the interval between them.
 const MAX_EXIT_POLLS: u32 = 500;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -39,9 +40,9 @@ pub(super) async fn drive(
         let begin = clock::now();
         let reason = serve(&shared, &mut link, &events).await;
         shared.detach();
-        if reason == Disconnect::Runner && begin.elapsed() < RETRY_DELAY.0 {
+        if reason == Disconnect::Runner && begin.elapsed() < RETRY_DELAY.first {
             // Keep two competing daemons from displacing each other in a busy loop.
-            sleep(RETRY_DELAY.0).await;
+            sleep(RETRY_DELAY.first).await;
         }
         if reason == Disconnect::Daemon {
             return;
@@ -137,7 +138,7 @@ async fn replace(
     if same.is_some() {
         return same;
     }
-    let mut pause = RETRY_DELAY.0;
+    let mut pause = RETRY_DELAY.first;
     loop {
         let problem = match link::open(config).await {
             Ok(link) => return Some(link),
@@ -150,6 +151,6 @@ async fn replace(
             () = shared.dropped.notified() => return None,
             () = events.closed() => return None,
         }
-        pause = RETRY_DELAY.1.min(pause * 2);
+        pause = RETRY_DELAY.after(pause);
     }
 }

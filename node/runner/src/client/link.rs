@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_units::Backoff;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::process::Command;
@@ -23,7 +24,7 @@ use crate::{ExecError, cgroup, paths, runner};
 /// Maximum time for a runner to respond. It may have to kill orphans first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Initial and maximum delay between connection attempts.
-const RETRY_DELAY: (Duration, Duration) = (Duration::from_micros(500), Duration::from_millis(20));
+const RETRY_DELAY: Backoff = Backoff::new(Duration::from_micros(500), Duration::from_millis(20));
 /// Maximum number of runner starts, and the delay after a runner exits.
 const MAX_STARTS: u32 = 5;
 const RESTART_DELAY: Duration = Duration::from_millis(200);
@@ -49,7 +50,7 @@ pub(super) async fn open(config: &ExecConfig) -> Result<Link, ExecError> {
     paths::make(&config.dir)
         .map_err(|error| ExecError::io("create the directory", &config.dir, error))?;
     let deadline = Instant::now() + RESPONSE_TIMEOUT;
-    let mut pause = RETRY_DELAY.0;
+    let mut pause = RETRY_DELAY.first;
     let mut runner = None;
     let mut starts = 0;
     loop {
@@ -71,7 +72,7 @@ pub(super) async fn open(config: &ExecConfig) -> Result<Link, ExecError> {
         }
         if is_alive || exists {
             sleep(pause).await;
-            pause = RETRY_DELAY.1.min(pause * 2);
+            pause = RETRY_DELAY.after(pause);
             continue;
         }
         if starts > 0 {

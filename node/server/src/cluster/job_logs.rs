@@ -12,6 +12,7 @@ pub(super) use starling_core::peer::attempts::not_run;
 use starling_core::peer::attempts::{Source, is_between_attempts};
 use starling_core::peer::logs::{self, LogQuery, LogRange};
 use starling_http::{JobRef, LogsOf};
+use starling_units::Backoff;
 use starling_wire::{Epoch, JobId, NodeId, TaskId};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -25,8 +26,7 @@ const MAX_TASKS_PER_REQUEST: usize = 2000;
 /// Maximum number of tasks that one request can follow.
 const MAX_FOLLOWED: usize = 1000;
 /// Minimum and maximum interval between polls of the tasks' placements.
-const POLL_INTERVAL_RANGE: (Duration, Duration) =
-    (Duration::from_millis(2), Duration::from_millis(500));
+const POLL_INTERVAL_RANGE: Backoff = Backoff::millis(2, 500);
 /// Time for which a node may be unreachable, for example during a restart or upgrade, before its output is abandoned.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of chunks buffered for the client.
@@ -258,7 +258,7 @@ impl LogRequest {
         let _ = self.start_with_last_attempts(&mut readings).await;
         let mut streams = StreamMap::new();
         let mut open: BTreeSet<(u32, Epoch)> = BTreeSet::new();
-        let mut pause = POLL_INTERVAL_RANGE.0;
+        let mut pause = POLL_INTERVAL_RANGE.first;
         let mut lost: Option<Instant> = None;
         loop {
             match self.refresh(&mut readings).await {
@@ -283,9 +283,9 @@ impl LogRequest {
             let deadline = Instant::now() + pause;
             let ended = self.listen(&mut readings, &mut streams, deadline).await?;
             pause = if ended {
-                POLL_INTERVAL_RANGE.0
+                POLL_INTERVAL_RANGE.first
             } else {
-                (pause * 2).min(POLL_INTERVAL_RANGE.1)
+                POLL_INTERVAL_RANGE.after(pause)
             };
         }
     }

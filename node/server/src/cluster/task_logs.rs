@@ -7,6 +7,7 @@ use std::time::Duration;
 use starling_api::{ApiError, ItemStream, LogChunk, LogEntry, LogStream, TaskLog, codes};
 use starling_core::peer::logs::{LogQuery, LogRange, StoredAttempts};
 use starling_exec::logs::{LogError, LogReader, Piece, Start, Stream, attempts, placements};
+use starling_units::Backoff;
 use starling_wire::{Epoch, JobId, TaskId};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,8 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::node_service::NodeService;
 
 /// Minimum and maximum interval between polls for more output.
-const POLL_INTERVAL_RANGE: (Duration, Duration) =
-    (Duration::from_millis(5), Duration::from_millis(50));
+const POLL_INTERVAL_RANGE: Backoff = Backoff::millis(5, 50);
 /// Interval between checks for exited tasks while other tasks write continuously.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A reader that consumes nothing for this long stops blocking the task, unless the job is attached.
@@ -187,7 +187,7 @@ impl NodeService {
                 Err(error) => pieces.end(index, range.1, Some(error)).await?,
             }
         }
-        let mut pause = POLL_INTERVAL_RANGE.0;
+        let mut pause = POLL_INTERVAL_RANGE.first;
         let mut last_check = Instant::now();
         while !readings.is_empty() {
             let mut quiet = true;
@@ -221,9 +221,9 @@ impl NodeService {
                     () = sleep(pause) => {}
                     () = pieces.0.closed() => return Err(Disconnected),
                 }
-                pause = (pause * 2).min(POLL_INTERVAL_RANGE.1);
+                pause = POLL_INTERVAL_RANGE.after(pause);
             } else {
-                pause = POLL_INTERVAL_RANGE.0;
+                pause = POLL_INTERVAL_RANGE.first;
             }
             if quiet || last_check.elapsed() >= EXIT_CHECK_INTERVAL {
                 last_check = Instant::now();

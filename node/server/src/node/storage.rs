@@ -7,6 +7,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use starling_units::Backoff;
 use starling_wire::{Epoch, Outcome, TaskId, Time};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -229,7 +230,7 @@ impl LogBackoff {
         let pause = match self.quiet {
             Some((until, _)) if now < until => return None,
             Some((until, pause)) if now.since(until) < MAX_LOG_INTERVAL => {
-                (pause * 2).min(MAX_LOG_INTERVAL)
+                Backoff::new(MIN_LOG_INTERVAL, MAX_LOG_INTERVAL).after(pause)
             }
             _ => MIN_LOG_INTERVAL,
         };

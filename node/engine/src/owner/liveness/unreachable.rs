@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_units::Backoff;
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::{Epoch, NodeId, TaskId, Time};
 
@@ -51,9 +52,7 @@ impl Losses {
         };
         match count.checked_sub(SUDDEN_LOSSES + 1) {
             None => Duration::ZERO,
-            Some(more) => MIN_GRACE_PERIOD
-                .saturating_mul(2_u32.saturating_pow(more))
-                .min(MAX_GRACE_PERIOD),
+            Some(more) => Backoff::new(MIN_GRACE_PERIOD, MAX_GRACE_PERIOD).nth(more),
         }
     }
 }

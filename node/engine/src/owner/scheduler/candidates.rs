@@ -7,6 +7,7 @@ use rand::RngExt;
 use starling_gossip::Member;
 use starling_placement::plan::CachedNode;
 use starling_placement::{Need, NodeFacts, feasible};
+use starling_units::Backoff;
 use starling_wire::{JobId, NodeId, Time};
 
 use crate::context::{Ctx, as_candidate};
@@ -15,20 +16,18 @@ use crate::context::{Ctx, as_candidate};
 const MAX_UNSAMPLED: usize = 64;
 /// Size of the random sample for a single task.
 const SAMPLE_SIZE: usize = 48;
-/// Initial backoff from a node that refused a claim despite reporting free capacity.
-const BACKOFF: Duration = Duration::from_secs(1);
-/// It doubles with each such refusal, up to this.
-const BACKOFF_MAX: Duration = Duration::from_secs(64);
+/// Backoff from a node that refused a claim despite reporting free capacity.
+const BACKOFF: Backoff = Backoff::seconds(1, 64);
 /// Maximum number of nodes that are avoided at a time.
 const MAX_BACKED_OFF: usize = 1_024;
 
 /// Nodes that are temporarily avoided because they refused a claim while still reporting free capacity.
 #[derive(Debug, Default)]
-pub(super) struct Backoff {
+pub(super) struct Distrusted {
     nodes: BTreeMap<NodeId, (Time, Duration)>,
 }
 
-impl Backoff {
+impl Distrusted {
     /// A node refused a claim despite reporting free capacity.
     pub(super) fn add(&mut self, node: NodeId, now: Time) {
         if self.nodes.len() >= MAX_BACKED_OFF {
@@ -38,7 +37,7 @@ impl Backoff {
             return;
         }
         let last = self.nodes.get(&node).map(|(_, last)| *last);
-        let pause = last.map_or(BACKOFF, |last| (last * 2).min(BACKOFF_MAX));
+        let pause = BACKOFF.after(last.unwrap_or_default());
         self.nodes.insert(node, (now + pause, pause));
     }
 
@@ -55,10 +54,8 @@ impl Backoff {
 
 /// Number of jobs that must fail in a row on a node before it is avoided.
 const FAILED_JOBS: usize = 3;
-/// Initial time for which such a node is avoided. Each further failing job doubles it.
-const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
-/// Maximum time for which such a node is avoided.
-const MAX_FAILURE_BACKOFF: Duration = Duration::from_secs(600);
+/// Time for which such a node is avoided. Each further failing job doubles it.
+const FAILURE_BACKOFF: Backoff = Backoff::seconds(30, 600);
 
 /// Nodes on which several jobs failed in a row, for example because of a worn disk or a missing library. Other nodes
 /// are preferred.
@@ -87,7 +84,7 @@ impl Failing {
         }
         failures.jobs.push_back(job);
         if failures.jobs.len() >= FAILED_JOBS {
-            failures.pause = (failures.pause * 2).clamp(FAILURE_BACKOFF, MAX_FAILURE_BACKOFF);
+            failures.pause = FAILURE_BACKOFF.after(failures.pause);
             failures.until = now + failures.pause;
         }
         if failures.jobs.len() > FAILED_JOBS {
@@ -112,7 +109,7 @@ impl Failing {
 pub(super) fn sample_view<'a>(
     need: &Need<'_>,
     count: u32,
-    backoff: &Backoff,
+    backoff: &Distrusted,
     ctx: &mut Ctx<'a>,
 ) -> Vec<CachedNode<'a, NodeId>> {
     let gossip = ctx.gossip;
@@ -159,16 +156,16 @@ mod tests {
         assert!(!failing.avoids(&node, Time::ZERO), "it may be the jobs");
         failing.failed(node, JobId(3), Time::ZERO);
         assert!(failing.avoids(&node, Time::ZERO));
-        assert!(!failing.avoids(&node, Time::ZERO + FAILURE_BACKOFF));
+        assert!(!failing.avoids(&node, Time::ZERO + FAILURE_BACKOFF.first));
         failing.failed(node, JobId(4), Time::ZERO);
-        assert!(failing.avoids(&node, Time::ZERO + FAILURE_BACKOFF));
+        assert!(failing.avoids(&node, Time::ZERO + FAILURE_BACKOFF.first));
         failing.succeeded(&node);
         assert!(!failing.avoids(&node, Time::ZERO));
     }
 
     #[test]
     fn a_backoff_grows_and_ends() {
-        let (mut backoff, node) = (Backoff::default(), NodeId([1; 32]));
+        let (mut backoff, node) = (Distrusted::default(), NodeId([1; 32]));
         let second = Duration::from_secs(1);
         backoff.add(node, Time::ZERO);
         assert!(!backoff.trusts(&node, Time::ZERO));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use starling_placement::Priority;
 use starling_placement::order::RoundRobin;
+use starling_units::Backoff;
 use starling_wire::{JobId, NodeId, Time};
 
 use crate::job::QueueKey;
@@ -192,7 +193,7 @@ impl Queue {
     pub(super) fn block(&mut self, key: QueueKey, pause: Duration, now: Time) -> Blocked {
         let entry = self.jobs.entry(key).or_default();
         entry.is_over_quota = false;
-        let until = now + pause.saturating_mul(1 << entry.failed_rounds.min(2));
+        let until = now + Backoff::new(pause, pause * 4).nth(entry.failed_rounds);
         if !entry.waits() {
             entry.waits_since = now;
         }

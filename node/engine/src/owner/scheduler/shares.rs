@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rand::seq::SliceRandom;
 use starling_placement::{Amounts, Priority, Share, Terms};
+use starling_units::Backoff;
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::sharing::{HoldMode, SharingMessage, Usage};
 use starling_wire::{Epoch, JobId, JobSpec, NodeId, TaskId, Time};
@@ -40,7 +41,8 @@ impl Starvation {
     fn take_attempt(&mut self, now: Time) -> bool {
         let is_due = self.next_attempt <= now;
         if is_due {
-            self.next_attempt = now + ATTEMPT_INTERVAL * (1 << (self.failures / 2).min(6));
+            self.next_attempt =
+                now + Backoff::new(ATTEMPT_INTERVAL, ATTEMPT_INTERVAL * 64).nth(self.failures / 2);
             self.failures = self.failures.saturating_add(1);
         }
         is_due

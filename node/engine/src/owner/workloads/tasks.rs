@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt;
+use starling_units::Backoff;
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::{Epoch, NodeId, Outcome, Restart, TaskId};
 
@@ -206,9 +207,8 @@ impl Owner {
     }
 
     fn retry_pause(&self, short_runs: u32, ctx: &mut Ctx<'_>) -> Duration {
-        let times = 2u32.saturating_pow(short_runs.saturating_sub(1));
-        let doubled = ctx.config.retry_first.saturating_mul(times);
-        let pause = doubled.min(ctx.config.retry_max);
+        let backoff = Backoff::new(ctx.config.retry_first, ctx.config.retry_max);
+        let pause = backoff.nth(short_runs.saturating_sub(1));
         pause.mul_f64(ctx.rng.random_range(0.9..1.1))
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use starling_placement::ClassId;
 use starling_placement::sizing::{Adjustment, Replica, cores, millis};
+use starling_units::Backoff;
 use starling_wire::JobId;
 
 use super::{Fleet, MINUTE, Scaler, Supervision};
@@ -77,7 +78,8 @@ impl Owner {
             .is_some_and(|since| since + MINUTE <= ctx.now);
         scaler.next_move = ctx.now + MINUTE / 6;
         let (index, cpu) = best_move(job, (fleet, change), is_refused, ctx)?;
-        scaler.next_move = ctx.now + MOVE_INTERVAL * (1 << scaler.moves.min(5));
+        scaler.next_move =
+            ctx.now + Backoff::new(MOVE_INTERVAL, MOVE_INTERVAL * 32).nth(scaler.moves);
         scaler.moves += u32::from(!is_refused);
         let (task, mut size) = (job.task_id(index), job.spec.need);
         let why = match is_refused {
