@@ -19,6 +19,9 @@ use crate::sim::{Backup, Sink, World};
 
 /// Time for which an operation or a fault counts as active.
 const ACTIVE_TIME: Duration = Duration::from_secs(30);
+/// The events that a node may handle per second, and in a burst. They bound the time of a run.
+const EVENT_RATE: u64 = 300;
+const EVENT_BURST: u64 = 10_000;
 
 /// Whether the listed open faults fail a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +76,7 @@ pub(super) struct Run<'a> {
     active: Vec<(Set, Time)>,
     report: Report,
     faults: u64,
+    event_limit: u64,
 }
 
 impl Plan {
@@ -104,6 +108,7 @@ impl Plan {
             active: Vec::new(),
             report: Report::default(),
             faults: 0,
+            event_limit: u64::MAX,
         };
         if let Err(mut failure) = catch_panic(|| run.play()).map_err(panicked).flatten() {
             failure.detail = run.world.with_names(&failure.detail);
@@ -160,7 +165,20 @@ impl Run<'_> {
         while !left.is_zero() {
             let slice = left.min(SECOND);
             left -= slice;
-            self.world.run_for(slice);
+            let (nodes, handled) = (self.cluster.nodes.len() as u64, self.world.handled());
+            self.event_limit = self
+                .event_limit
+                .saturating_add(EVENT_RATE * nodes)
+                .min(handled + EVENT_BURST * nodes);
+            if self
+                .world
+                .run_until(slice, |world| world.handled() > self.event_limit)
+            {
+                self.record(vec![(
+                    "traffic",
+                    Verdict::Violated("the nodes are in a busy loop".to_owned()),
+                )])?;
+            }
             self.read_replies();
             self.drive_frameworks();
             self.check_safety()?;
