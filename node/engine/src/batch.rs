@@ -55,3 +55,6 @@ pub struct OpenOffer {
     /// When the offer lapses.
     pub expires: Time,
 }
+
+/// Time after the lapse of an offer in which its launch may still arrive.
+pub(crate) const LAUNCH_TIMEOUT: Duration = Duration::from_secs(5);

@@ -45,7 +45,6 @@ use scheduler::occupancy::ScoutSet;
 use sizing::Sizer;
 use workloads::Workloads;
 
-pub(crate) use workloads::frameworks::LAUNCH_TIMEOUT;
 pub(crate) use workloads::volumes::VolumeUsers;
 
 pub(crate) use monitor::pressure::{Conditions, Measured, Measurement};

@@ -7,14 +7,13 @@ use std::time::Duration;
 use starling_wire::batch::OFFER_TIMEOUT;
 use starling_wire::{Epoch, JobFile, JobId, Launch, NodeId, Outcome, TaskId, Time, codec};
 
+use crate::batch::LAUNCH_TIMEOUT;
 use crate::context::Ctx;
 use crate::effect::Effect;
 use crate::host::Host;
 use crate::host::placements::Stage;
 use crate::host::reporting::routing::is_reachable;
 
-/// Time after the lapse of an offer in which its launch may still arrive.
-pub(crate) const LAUNCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which the owners of jobs with `keep_alive` are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

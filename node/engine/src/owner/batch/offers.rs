@@ -153,7 +153,7 @@ impl Owner {
         }
         match offered.launch.clone() {
             // The host has started the task or given it up.
-            Some(_) if ctx.now > offer.expires + crate::host::LAUNCH_TIMEOUT => return,
+            Some(_) if ctx.now > offer.expires + crate::batch::LAUNCH_TIMEOUT => return,
             Some(launch) => ctx.send(offer.node, BatchMessage::Launch(id, epoch, launch).into()),
             None => {
                 if let Some(mut task) = job.task_mut(id.index) {
