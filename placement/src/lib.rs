@@ -36,6 +36,8 @@ mod priority;
 pub mod quota;
 pub mod resources;
 pub mod sample;
+#[doc(hidden)]
+pub mod select;
 pub mod site;
 pub mod sizing;
 

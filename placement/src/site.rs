@@ -28,23 +28,31 @@ pub fn keep_nearest<K>(
     fit: &dyn Fit,
     penalty: impl Fn(&K) -> f64,
 ) {
+    let nodes = view.iter().map(|known| (known, penalty(&known.node)));
+    if let Some(limit) = penalty_limit(nodes, need, tasks, fit) {
+        view.retain(|known| penalty(&known.node) <= limit);
+    }
+}
+
+/// The penalty of the best node, if the nodes up to that penalty can take all `tasks`.
+pub(crate) fn penalty_limit<'a, K: 'a>(
+    nodes: impl Iterator<Item = (&'a CachedNode<'a, K>, f64)>,
+    need: &Need<'_>,
+    tasks: u32,
+    fit: &dyn Fit,
+) -> Option<f64> {
     // The penalty, the score and the number of tasks of each node that can take one.
-    let open = view.iter().filter_map(|known| {
+    let open = nodes.filter_map(|(known, penalty)| {
         feasible(need, &known.facts, &known.load).ok()?;
         let score = fit.fit(need, &known.facts, &known.load);
         score.within(need).ok()?;
         let room = known.load.free.room_for(&need.resources, tasks);
-        Some((penalty(&known.node), score.total(), room))
+        Some((penalty, score.total(), room))
     });
     let open: Vec<(f64, f64, u32)> = open.collect();
-    let Some(&(limit, ..)) = open
+    let &(limit, ..) = open
         .iter()
-        .max_by(|a, b| (a.1 - a.0).total_cmp(&(b.1 - b.0)))
-    else {
-        return;
-    };
+        .max_by(|a, b| (a.1 - a.0).total_cmp(&(b.1 - b.0)))?;
     let near = open.iter().filter(|(penalty, ..)| *penalty <= limit);
-    if near.map(|(.., room)| u64::from(*room)).sum::<u64>() >= u64::from(tasks) {
-        view.retain(|known| penalty(&known.node) <= limit);
-    }
+    (near.map(|(.., room)| u64::from(*room)).sum::<u64>() >= u64::from(tasks)).then_some(limit)
 }

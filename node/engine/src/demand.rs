@@ -48,6 +48,13 @@ pub(crate) fn need_of(spec: &JobSpec) -> Need<'_> {
     basic_demand_of(spec).need()
 }
 
+/// The need of a job's task at the lower end of its CPU range.
+pub(crate) fn least_need_of(spec: &JobSpec) -> Need<'_> {
+    let mut need = need_of(spec);
+    need.resources.cpu = spec.sizing.cpu.map_or(spec.need.cpu, |cpu| cpu.min);
+    need
+}
+
 pub(crate) fn to_wire(demand: &Demand<'_>) -> TaskDemand {
     TaskDemand {
         need: demand.resources,

@@ -43,6 +43,7 @@ mod versions;
 mod volume_copies;
 mod volume_data;
 mod volume_groups;
+mod volume_nodes;
 mod volumes;
 
 pub use batch::{BatchCommand, OpenOffer};

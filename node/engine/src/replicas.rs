@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use starling_gossip::MemberState;
 use starling_placement::items::Items;
 use starling_placement::plan::CachedNode;
+use starling_placement::select::Purpose;
 use starling_placement::{Capacity, NodeFacts, Share, could_ever};
 use starling_wire::{JobSpec, NodeId, Restart};
 
@@ -45,13 +45,12 @@ pub(crate) fn destinations<'a>(
     ctx: &Ctx<'a>,
 ) -> impl Iterator<Item = CachedNode<'a, NodeId>> + use<'a> {
     let (gossip, need) = (ctx.gossip, need_of(spec));
-    let members = gossip.members().filter(move |member| {
-        let is_open = member.state == MemberState::Alive && !member.load.draining;
-        is_open && member.node != from && !spec.sharing.each_node
-    });
+    let members = gossip
+        .members()
+        .filter(move |member| member.node != from && !spec.sharing.each_node);
     members
         .filter_map(as_candidate(gossip))
-        .filter(move |known| could_ever(&need, &known.facts).is_ok())
+        .filter(move |known| Purpose::Place.admits(&need, known))
 }
 
 /// How many of a job's tasks an empty node could run at a time.

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use rand::RngExt;
 use starling_placement::plan::CachedNode;
 use starling_placement::preempt::{Cost, cheapest};
-use starling_placement::{Need, Plan, Resources, Rule, could_ever, plan};
+use starling_placement::select::Purpose;
+use starling_placement::{Need, Plan, Resources, Rule, plan};
 use starling_wire::NodeId;
 use starling_wire::jobs::{CandidateNode, JobMessage};
 use starling_wire::sharing::{Preemptible, SharingMessage};
@@ -83,7 +84,10 @@ pub(crate) fn on_find(owner: NodeId, request: u64, need: &Need<'_>, tasks: u32, 
     let members = places(ctx)
         .into_iter()
         .filter_map(|node| gossip.member(&node));
-    let view: Vec<_> = members.filter_map(as_cached_node).collect();
+    let view: Vec<_> = members
+        .filter_map(as_cached_node)
+        .filter(|node| Purpose::Place.admits(need, node))
+        .collect();
     let plan = best_of(need, tasks, &view, ctx);
     let best = plan.candidates.iter().take(plan.probes.min(MAX_OFFERED));
     let items = best.filter_map(|ranked| {
@@ -126,8 +130,7 @@ pub(crate) fn on_find_victims(
     let members = places(ctx)
         .into_iter()
         .filter_map(|node| as_cached_node(gossip.member(&node)?));
-    let able =
-        members.filter(|known| !known.load.draining && could_ever(&need, &known.facts).is_ok());
+    let able = members.filter(|known| Purpose::Preempt.admits(&need, known));
     let costs = able.filter_map(|known| {
         let (at, tasks) = match known.node == ctx.me {
             true => (ctx.now, own),

@@ -1,11 +1,13 @@
 //! Volumes that share a job form a group. A group is copied at one point in time, to the same nodes, and is promoted as
 //! a whole. The home remembers how jobs use its volumes, because the final copy is made after their tasks have ended.
 
+use crate::demand::{Demand, least_need_of};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_placement::Constraint;
+use starling_placement::{Need, Resources};
 use starling_wire::{CopyPolicy, JobSpec, Restart};
 
 /// How one job uses volumes.
@@ -22,6 +24,9 @@ pub(crate) struct Usage {
     /// Whether the job names its node, and so cannot follow its volumes.
     #[serde(rename = "n")]
     pinned: bool,
+    /// The size of a task. Earlier versions did not record it.
+    #[serde(rename = "s", skip_serializing_if = "Option::is_none")]
+    size: Option<Resources>,
 }
 
 impl Usage {
@@ -42,6 +47,7 @@ impl Usage {
             policies: spec.volume_copies.clone(),
             constraints,
             pinned,
+            size: Some(least_need_of(spec).resources).filter(|it| *it != Resources::default()),
         };
         (key, usage)
     }
@@ -64,11 +70,22 @@ pub(crate) struct Group {
     pub(crate) volumes: Vec<String>,
     pub(crate) count: u32,
     pub(crate) every: Duration,
-    pub(crate) constraints: Vec<Constraint>,
+    constraints: Vec<Constraint>,
+    /// The size of the largest task.
+    size: Resources,
     /// Whether all jobs that use these volumes could follow them to another node.
     pub(crate) is_movable: bool,
     /// Whether a copy is promoted without a user's command when the home is lost.
     pub(crate) fails_over: bool,
+}
+
+impl Group {
+    /// The need that a home of the group must meet.
+    pub(crate) fn need(&self) -> Need<'_> {
+        Demand::new(self.size)
+            .with_constraints(&self.constraints)
+            .need()
+    }
 }
 
 /// The groups of the volumes for which `is_here` holds.
@@ -111,6 +128,10 @@ fn group(names: &BTreeSet<&str>, usages: &[&Usage]) -> Option<Group> {
     Some(Group {
         count: policies.iter().map(|(_, policy)| policy.count).max()?,
         every: Duration::from_millis(policies.iter().map(|(_, p)| p.every_ms).min()?),
+        size: copying
+            .clone()
+            .filter_map(|it| it.size)
+            .fold(Resources::default(), |most, it| most.plus(&it.minus(&most))),
         constraints: copying.flat_map(|u| u.constraints.clone()).collect(),
         is_movable: volumes.len() == names.len() && usages.iter().all(|usage| !usage.pinned),
         fails_over,

@@ -175,6 +175,11 @@ const BOUNDARIES: &[(&str, &str)] = &[
     ("owner", "crate::host crate::engine"),
     ("host", "crate::owner crate::engine"),
     ("volume", "crate::owner crate::host crate::engine"),
+    // Nodes are chosen through `placement::select`.
+    (
+        "owner/scheduler owner/targets owner/zones owner/workloads/rebalance owner/workloads/moves scout volume engine",
+        "could_ever( feasible(",
+    ),
 ];
 
 #[test]

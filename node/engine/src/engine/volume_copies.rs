@@ -1,16 +1,18 @@
 //! The home copies each group of volumes: periodically while tasks run, and again after the last one has ended.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use starling_gossip::{Member, MemberState};
-use starling_placement::Constraint;
+use starling_placement::Resources;
+use starling_placement::select::Purpose;
 use starling_wire::jobs::JobMessage;
 use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
-use starling_wire::{NodeId, NodeStatic, StaticHash, Time, VolumeCopy, VolumePart};
+use starling_wire::{NodeId, StaticHash, Time, VolumeCopy, VolumePart};
 
 use super::Engine;
 use super::volumes::{RETRY_DELAY, report};
+use crate::demand::Demand;
 use crate::effect::{CommandError, Effect, Effects, EventKind, Inside, Reply, VolumeEffect};
 use crate::host::VolumeUsers;
 use crate::input::VolumeCheck;
@@ -19,6 +21,7 @@ use crate::versions::knows_v4;
 use crate::volume_copies::Sending;
 use crate::volume_data::LocalVolume;
 use crate::volume_groups::Group;
+use crate::volume_nodes::{self, eligible};
 
 /// Delay between the end of the last task and the final copy. A restart or an update begins its task sooner.
 const FINAL_COPY_DELAY: Duration = Duration::from_secs(2);
@@ -101,54 +104,45 @@ impl Engine {
                 !volume.is_urgent && if is_final { has_all } else { is_recent(taken) }
             })
         };
-        let takes = |node: &NodeId| self.takes_copies(node, &group.constraints);
+        let (holders, gossip, hands_over) = (
+            self.holders(&group.volumes),
+            &self.gossip,
+            self.volumes.local.hands_over,
+        );
+        let mut tiers = volume_nodes::tiers(
+            Purpose::Copy,
+            group.need(),
+            volume_nodes::peers(gossip),
+            |node| holders.contains_key(node),
+            gossip,
+        );
+        for tier in &mut tiers {
+            // The same nodes each time.
+            tier.sort_by_cached_key(|node| {
+                let rank = StaticHash::of(&[group.volumes[0].as_bytes(), &node.0].concat());
+                (
+                    Reverse(holders.get(node).map(|taken| (*taken, *node))),
+                    rank.0,
+                )
+            });
+        }
+        let mut to = tiers.concat();
+        if hands_over {
+            let homes = eligible(Purpose::Home, group.need(), gossip);
+            to.sort_by_key(|node| !homes.contains(node));
+        }
         // A holder that is briefly unreachable is not replaced before its copy is old.
-        let may_wait = !self.volumes.local.hands_over;
-        let mut holders: Vec<_> = self.holders(&group.volumes).into_iter().collect();
-        holders.retain(|(node, taken)| {
-            takes(node) || (may_wait && is_recent(*taken) && is_current(*taken))
+        let awaited = holders.iter().filter(|(node, taken)| {
+            !hands_over && !to.contains(node) && is_recent(**taken) && is_current(**taken)
         });
-        let mut others: Vec<_> = self.gossip.members().collect();
-        others.retain(|member| takes(&member.node));
-        // A metered node holds copies only while there are too few other nodes.
-        let is_costly = |member: &Member<'_>| self.gossip.is_metered(&member.node);
-        if others.iter().filter(|member| !is_costly(member)).count() >= group.count as usize {
-            holders.retain(|(node, _)| !self.gossip.is_metered(node));
+        to.truncate((group.count as usize).saturating_sub(awaited.count()));
+        if to
+            .iter()
+            .all(|node| holders.get(node).is_some_and(|taken| is_current(*taken)))
+        {
+            to.clear();
         }
-        holders.sort_by_key(|(node, taken)| std::cmp::Reverse((*taken, *node)));
-        holders.truncate(group.count as usize);
-        let mut to: BTreeSet<NodeId> = holders.iter().map(|(node, _)| *node).collect();
-        others.retain(|member| !to.contains(&member.node));
-        // The same nodes each time, in another zone if there is one.
-        let zone = |fixed: Option<&NodeStatic>| fixed.and_then(|f| f.labels.get("zone").cloned());
-        let here = zone(Some(self.gossip.my_fixed()));
-        others.sort_by_cached_key(|member| {
-            let rank = StaticHash::of(&[group.volumes[0].as_bytes(), &member.node.0].concat());
-            let is_same_zone = here.is_some() && zone(member.fixed) == here;
-            (is_costly(member), is_same_zone, rank.0)
-        });
-        others.truncate((group.count as usize).saturating_sub(to.len()));
-        if others.is_empty() && holders.iter().all(|(_, taken)| is_current(*taken)) {
-            return BTreeSet::new();
-        }
-        to.retain(takes);
-        to.extend(others.iter().map(|member| member.node));
-        to
-    }
-
-    /// Whether another node can store copies, and could run jobs with these constraints.
-    pub(super) fn takes_copies(&self, node: &NodeId, constraints: &[Constraint]) -> bool {
-        let fits = |fixed: &NodeStatic| {
-            knows_v4(fixed)
-                && fixed.storage_fault.is_none()
-                && constraints.iter().all(|one| one.met_by(&fixed.labels))
-        };
-        let is_ready = |member: Member<'_>| {
-            member.state == MemberState::Alive
-                && !member.load.draining
-                && member.fixed.is_some_and(fits)
-        };
-        *node != self.gossip.me() && self.gossip.member(node).is_some_and(is_ready)
+        to.into_iter().collect()
     }
 
     fn send_volumes(
@@ -224,7 +218,8 @@ impl Engine {
         {
             return refused(&reason);
         }
-        if !self.takes_copies(&to, &[]) {
+        let any = Demand::new(Resources::default()).need();
+        if !eligible(Purpose::Copy, any, &self.gossip).contains(&to) {
             return refused(
                 "the destination is unreachable, is draining, cannot write to its disk or runs an older version",
             );
@@ -374,8 +369,7 @@ impl Engine {
 
     /// Why a group has no current copies, if that is known.
     pub(super) fn copy_problem(&self, group: &Group) -> Option<String> {
-        let mut members = self.gossip.members();
-        let has_target = members.any(|member| self.takes_copies(&member.node, &group.constraints));
+        let has_target = !eligible(Purpose::Copy, group.need(), &self.gossip).is_empty();
         let none = "no other node is reachable, accepts tasks and meets the job's constraints";
         let error = self.volumes.members(group).find_map(|v| v.error.clone());
         (!has_target).then(|| none.to_owned()).or(error)

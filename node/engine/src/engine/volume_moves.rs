@@ -4,17 +4,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::MemberState;
+use starling_placement::select::Purpose;
 use starling_wire::jobs::JobMessage;
-use starling_wire::{JobSpec, NodeId, Time, VolumeCopy, VolumeHome};
+use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
 
 use super::Engine;
 use super::volume_copies::not_copied;
 use super::volumes::{RETRY_DELAY, report};
+use crate::demand::least_need_of;
 use crate::effect::{CommandError, Effects, EventKind, Reply};
+use crate::job::Job;
 use crate::saved::volumes as rows;
 use crate::versions::knows_v7;
 use crate::volume_copies::Handover;
 use crate::volume_groups::Group;
+use crate::volume_nodes;
 
 /// Interval at which a handover is requested again.
 const RESEND_INTERVAL: Duration = Duration::from_secs(5);
@@ -67,8 +71,9 @@ impl Engine {
             // The other side may have more owners than this one.
             let seen = job.owners.iter().filter(|node| self.is_live(node)).count();
             if is_due
+                && !lost.is_empty()
                 && 2 * seen >= job.owners.len()
-                && let Some(node) = self.successor(&job.spec, &lost)
+                && let Some(node) = self.successor(job, &lost)
             {
                 requests.extend(lost.iter().map(|h| (node, h.volume.clone(), h.term)));
             }
@@ -80,8 +85,10 @@ impl Engine {
         }
     }
 
-    /// The one node that is to take all lost volumes of a job. None if one of them has no reachable copy.
-    fn successor(&self, spec: &JobSpec, lost: &[&VolumeHome]) -> Option<NodeId> {
+    /// The one node that is to take all lost volumes of a job. None if one of them has no reachable copy, or if no
+    /// node could run the job.
+    fn successor(&self, job: &Job, lost: &[&VolumeHome]) -> Option<NodeId> {
+        let (spec, gossip) = (&job.spec, &self.gossip);
         let mut holders: BTreeMap<NodeId, (usize, Time)> = BTreeMap::new();
         for home in lost {
             self.volumes
@@ -100,9 +107,27 @@ impl Engine {
         };
         // If some volumes of the job are promoted already, the others follow them.
         let mut homes = spec.binding_volumes().filter_map(|n| self.volumes.home(n));
-        let best = holders.iter().filter(|(node, _)| can_take(node));
-        let best = best.max_by_key(|(node, rank)| (**rank, **node));
-        homes.find(can_take).or_else(|| best.map(|(node, _)| *node))
+        // Other nodes accept a worker as the home only if it has a copy or owns the job.
+        let has_copy = |node: &NodeId| holders.contains_key(node);
+        let is_entitled = |node: &NodeId| {
+            has_copy(node) || gossip.roster().is_admin(node) || job.owners.contains(node)
+        };
+        let members = gossip
+            .members()
+            .filter(|it| can_take(&it.node) && is_entitled(&it.node));
+        let tiers = volume_nodes::tiers(
+            Purpose::Home,
+            least_need_of(spec),
+            members,
+            has_copy,
+            gossip,
+        );
+        let best = tiers
+            .into_iter()
+            .take(1)
+            .flatten()
+            .max_by_key(|node| (holders.get(node), *node));
+        homes.find(can_take).or(best)
     }
 
     fn is_v7(&self, node: &NodeId) -> bool {
@@ -139,11 +164,11 @@ impl Engine {
             let mut volumes = self.volumes.members(group);
             volumes.all(|v| v.retry <= now && v.record.copied.is_some_and(|at| taken >= at))
         };
-        let holders = self.holders(&group.volumes).into_iter();
-        let mut holders = holders
-            .filter(|(node, taken)| has_all(*taken) && self.takes_copies(node, &group.constraints));
-        let to = holders.next().map(|(node, _)| node);
-        drop(holders);
+        let homes = volume_nodes::eligible(Purpose::Home, group.need(), &self.gossip);
+        let holders = self.holders(&group.volumes);
+        let to = homes
+            .into_iter()
+            .find(|node| holders.get(node).is_some_and(|taken| has_all(*taken)));
         if let Some(to) = to.filter(|_| !group.volumes.iter().any(is_busy)) {
             self.volumes.copies.handovers.push(Handover {
                 volumes: group.volumes.clone(),

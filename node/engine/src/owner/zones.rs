@@ -4,8 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_gossip::Gossip;
-use starling_placement::plan::CachedNode;
-use starling_placement::{Need, feasible};
 use starling_wire::{NodeId, Restart};
 
 use crate::context::Ctx;
@@ -139,29 +137,4 @@ impl<'a> Spread<'a> {
     pub(super) fn beside(&self, node: &NodeId) -> u32 {
         self.counts.get(&self.domain(node)).copied().unwrap_or(0)
     }
-}
-
-/// Restricts the view to the domains that have free capacity and the fewest replicas of a job. Returns whether replicas
-/// are spread, in which case they are placed one at a time.
-pub(super) fn spread_replicas(
-    job: &Job,
-    need: &Need<'_>,
-    view: &mut Vec<CachedNode<'_, NodeId>>,
-    ctx: &Ctx<'_>,
-) -> bool {
-    let Some(spread) = Spread::of(job, std::iter::empty(), ctx.gossip) else {
-        return false;
-    };
-    let open = view
-        .iter()
-        .filter(|known| feasible(need, &known.facts, &known.load).is_ok());
-    let open: BTreeMap<Domain<'_>, u32> = open
-        .map(|known| (spread.domain(&known.node), spread.beside(&known.node)))
-        .collect();
-    if open.len() < 2 {
-        return false;
-    }
-    let fewest = open.values().min();
-    view.retain(|known| open.get(&spread.domain(&known.node)) == fewest);
-    true
 }

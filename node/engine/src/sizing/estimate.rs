@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use starling_gossip::Gossip;
 use starling_placement::plan::CachedNode;
+use starling_placement::select::Purpose;
 use starling_placement::sizing::{ScaleUp, cores, millis};
-use starling_placement::{ClassId, Column, could_ever};
+use starling_placement::{ClassId, Column};
 use starling_wire::observation::column_name;
 use starling_wire::{JobSpec, NodeId, PerformanceTarget};
 
 use super::SizeEstimate;
 use crate::context::as_candidate;
-use crate::demand::need_of;
+use crate::demand::least_need_of;
 use crate::knowledge::Knowledge;
 
 /// The standard deviation of the logarithm of a run time that is assumed while there are few runs.
@@ -82,10 +83,9 @@ pub(crate) fn possible_hosts<'a>(
     spec: &'a JobSpec,
     gossip: &'a Gossip,
 ) -> impl Iterator<Item = CachedNode<'a, NodeId>> {
-    let mut need = need_of(spec);
-    need.resources.cpu = spec.sizing.cpu.map_or(spec.need.cpu, |cpu| cpu.min);
+    let need = least_need_of(spec);
     let nodes = gossip.members().filter_map(as_candidate(gossip));
-    nodes.filter(move |node| !node.load.draining && could_ever(&need, &node.facts).is_ok())
+    nodes.filter(move |node| Purpose::Place.admits(&need, node))
 }
 
 /// The run time of a class on a platform of this speed, as a function of the size.

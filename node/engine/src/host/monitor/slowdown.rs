@@ -6,16 +6,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use starling_gossip::MemberState;
 use starling_placement::learn::{Colocation, Profile};
-use starling_placement::{
-    ClassId, Classes as _, Excess, Fit, Learned, NodeFacts, RESOURCES, feasible,
-};
+use starling_placement::select::Purpose;
+use starling_placement::{ClassId, Classes as _, Excess, Fit, Learned, RESOURCES};
 use starling_wire::jobs::Slowed;
 use starling_wire::{JobId, JobSpec, Outcome, TaskId, Time};
 
 use super::cpu::CpuShare;
 use crate::context::Ctx;
+use crate::context::as_cached_node;
 use crate::demand::need_of;
 use crate::host::Host;
 use crate::host::placements::Stage;
@@ -309,18 +308,10 @@ fn min_slowdown(profile: &Profile, cpu: Option<CpuShare>, measured: &Excess) -> 
 fn fits_elsewhere(spec: &JobSpec, ctx: &Ctx<'_>) -> bool {
     let need = need_of(spec);
     ctx.knowledge.judge(&ctx.config.policy, |fit: &dyn Fit| {
-        ctx.gossip.members().any(|member| {
-            let Some(fixed) = member.fixed else {
-                return false;
-            };
-            let facts = NodeFacts {
-                capacity: fixed.capacity,
-                labels: &fixed.labels,
-                platform: &fixed.platform,
-            };
-            let able = member.state == MemberState::Alive && member.node != ctx.me;
-            able && feasible(&need, &facts, &member.load).is_ok()
-                && fit.fit(&need, &facts, &member.load).within(&need).is_ok()
+        ctx.gossip.members().filter_map(as_cached_node).any(|it| {
+            it.node != ctx.me
+                && Purpose::Move.admits(&need, &it)
+                && fit.fit(&need, &it.facts, &it.load).within(&need).is_ok()
         })
     })
 }

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use rand::RngExt;
-use starling_gossip::Member;
 use starling_placement::plan::CachedNode;
-use starling_placement::{Need, NodeFacts, feasible};
+use starling_placement::select::is_free;
+use starling_placement::{Need, NodeFacts};
 use starling_units::Backoff;
 use starling_wire::{JobId, NodeId, Time};
 
@@ -113,16 +113,15 @@ pub(super) fn sample_view<'a>(
     ctx: &mut Ctx<'a>,
 ) -> Vec<CachedNode<'a, NodeId>> {
     let gossip = ctx.gossip;
-    let now = ctx.now;
-    let usable =
-        |member: Member<'a>| as_candidate(gossip)(member).filter(|k| backoff.trusts(&k.node, now));
+    let usable = as_candidate(gossip);
     if gossip.member_count() > MAX_UNSAMPLED {
         let start = NodeId(ctx.rng.random());
         let part = SAMPLE_SIZE.max(count as usize * 2);
         let members = gossip.members_from(&start).filter_map(usable);
         let view: Vec<_> = members.take(part).collect();
-        let roomy =
-            |known: &&CachedNode<'_, NodeId>| feasible(need, &known.facts, &known.load).is_ok();
+        let roomy = |known: &&CachedNode<'_, NodeId>| {
+            is_free(need, known) && backoff.trusts(&known.node, ctx.now)
+        };
         if view.iter().filter(roomy).count() >= SAMPLE_SIZE / 8 + count as usize {
             return view;
         }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_placement::plan::CachedNode;
-use starling_placement::{Decision, Resources, feasible};
+use starling_placement::select::is_free;
+use starling_placement::{Decision, Resources};
 use starling_wire::jobs::{JobMessage, MAX_TASKS, Refusal};
 use starling_wire::{Epoch, JobId, Load, NodeId, TaskId};
 
@@ -361,10 +361,9 @@ impl Owner {
         let found = decision.map_or(&[][..], |decision| &decision.candidates);
         let has_room = |node: &NodeId| {
             let member = ctx.gossip.member(node).and_then(as_candidate(ctx.gossip));
-            let feasible =
-                |known: CachedNode<'_, NodeId>| feasible(&need, &known.facts, &known.load);
+
             self.scheduler.backoff.trusts(node, ctx.now)
-                && member.is_some_and(|known| feasible(known).is_ok())
+                && member.is_some_and(|known| is_free(&need, &known))
         };
         let others = found.iter().map(|candidate| candidate.node);
         let others = others.filter(|node| *node != from);

@@ -1,8 +1,7 @@
 //! The reasons of a placement, for `why`.
 
-use starling_placement::{
-    Answer, Candidate, Decision, Fit, FitScore, Miss, Need, Verdict, could_ever,
-};
+use starling_placement::select::Purpose;
+use starling_placement::{Answer, Candidate, Decision, Fit, FitScore, Miss, Need, Verdict};
 use starling_wire::{JobSpec, NodeId, Time};
 
 use super::round::Round;
@@ -11,6 +10,8 @@ use crate::demand::need_of;
 
 /// Maximum number of nodes that are named as having no route.
 const MAX_NAMED: usize = 3;
+/// Maximum number of excluded nodes in a decision.
+pub(super) const MAX_RULED_OUT: usize = 16;
 
 /// Describes the node that a task waits for when no known node is eligible.
 pub(super) const fn describe_node(spec: &JobSpec) -> &'static str {
@@ -28,7 +29,7 @@ pub(super) fn describe_missing_routes(spec: &JobSpec, ctx: &Ctx<'_>) -> String {
     let (need, gossip) = (need_of(spec), ctx.gossip);
     let unreachable = gossip.members().filter(|it| !gossip.has_route(&it.node));
     let names = unreachable.filter_map(|member| {
-        could_ever(&need, &as_cached_node(member)?.facts).ok()?;
+        as_cached_node(member).filter(|node| Purpose::Place.admits(&need, node))?;
         Some(member.fixed?.name.as_str())
     });
     match names.take(MAX_NAMED).collect::<Vec<_>>()[..] {
@@ -161,18 +162,22 @@ pub(super) fn explain(
         }
     });
     let asked = &round.plan.candidates;
-    let ruled_out = round
+    let full = round
         .plan
         .ruled_out
         .iter()
+        .map(|(node, miss)| (*node, miss.to_string()));
+    let excluded = round.excluded.iter().take(MAX_RULED_OUT);
+    let ruled_out = full
+        .chain(excluded.map(|(node, why)| (*node, why.to_string())))
         .filter(|(node, _)| asked.iter().all(|candidate| candidate.node != *node))
-        .map(|(node, miss)| Candidate {
-            node: *node,
+        .map(|(node, reason)| Candidate {
+            node,
             cached: FitScore::default(),
             age_ms: 0,
             live: None,
             room: None,
-            verdict: Verdict::RuledOut(miss.to_string()),
+            verdict: Verdict::RuledOut(reason),
         });
     let decision = Decision {
         at_us: now.as_micros(),

@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use starling_placement::FitScore;
 use starling_placement::gang::{addresses, distribute, hold_count};
-use starling_placement::{FitScore, feasible};
+use starling_placement::select::{Purpose, is_free};
 use starling_wire::sharing::HoldMode;
 use starling_wire::{JobId, NodeId, Time};
 
@@ -129,10 +130,33 @@ impl Placer<'_> {
         let known = nodes
             .into_iter()
             .filter_map(|node| as_candidate(ctx.gossip)(ctx.gossip.member(&node)?));
-        let hosts = known.map(|known| {
+        let selection =
+            self.selector(job, Purpose::Hold, ctx)
+                .select(known, None, &BTreeSet::new());
+        // Further tiers are used only while the better ones cannot start all members.
+        let (mut known, mut available) = (Vec::new(), 0_u32);
+        for tier in ctx
+            .knowledge
+            .judge(&ctx.config.policy, |fit| selection.tiers(job.len(), fit))
+        {
+            for node in &tier {
+                let state = holds.get(&node.node).and_then(|(_, hold)| hold.state);
+                let free = || {
+                    node.load
+                        .free
+                        .room_for(&need.resources, tasks_per_node(&job.spec, &node.facts))
+                };
+                available = available.saturating_add(state.map_or_else(free, |it| it.available));
+            }
+            known.extend(tier);
+            if available >= job.len() {
+                break;
+            }
+        }
+        let hosts = known.into_iter().map(|known| {
             let hold = holds.get(&known.node);
             let state = hold.and_then(|(_, hold)| hold.state);
-            let is_free = hold.is_none() && feasible(&need, &known.facts, &known.load).is_ok();
+            let is_free = hold.is_none() && is_free(&need, &known);
             newly_free += u32::from(is_free);
             Host {
                 node: known.node,

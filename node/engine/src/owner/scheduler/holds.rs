@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use starling_placement::FitScore;
+use starling_placement::select::Purpose;
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::sharing::{HoldMode, HoldRequest, HoldState, SharingMessage};
 use starling_wire::{JobId, NodeId, Time};
@@ -110,10 +111,10 @@ impl Placer<'_> {
             .gossip
             .members_from(&start)
             .filter_map(as_candidate(ctx.gossip));
-        let open = members
-            .filter(|known| !known.load.draining)
-            .map(|known| known.node);
-        open.filter(|node| ctx.shares(node) && self.suits(job, *node, None, ctx))
+        let selector = self.selector(job, Purpose::Hold, ctx);
+        members
+            .filter(|known| ctx.shares(&known.node) && selector.accepts(known))
+            .map(|known| known.node)
             .take(most)
             .collect()
     }

@@ -2,11 +2,13 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::time::Duration;
 
 use starling_placement::order::{Backlog, Deal, deal};
+use starling_placement::plan::CachedNode;
+use starling_placement::select::Purpose;
 use starling_placement::{
     Candidate, Decision, Fit, FitScore, NodeLoad, Priority, Resources, Share, Terms, Verdict,
-    could_ever,
 };
 use starling_wire::jobs::JobMessage;
 use starling_wire::sharing::{HoldMode, SharingMessage};
@@ -15,14 +17,12 @@ use starling_wire::{NodeId, Time};
 use super::Placer;
 use super::candidates::facts_of;
 use super::claim::ClaimSource;
-use super::platforms::PlatformDelays;
 use super::queue::Lane;
 use super::round::ROUND_TASKS;
 use super::volumes::Binding;
 use crate::context::Ctx;
 use crate::demand::{Demand, need_of, to_wire};
 use crate::job::{Job, QueueKey};
-use crate::owner::workloads::starts::another_could_run;
 use crate::replicas::is_service;
 
 /// Maximum number of holds for each waiting task. The tasks on a host may never finish.
@@ -243,8 +243,8 @@ impl Placer<'_> {
         ctx: &mut Ctx<'_>,
     ) -> (u32, Option<Backlog<QueueKey>>) {
         let (node, load) = (supply.node, supply.load);
-        let is_usable = !load.draining && self.scheduler.backoff.trusts(&node, ctx.now);
-        let Some(facts) = facts_of(ctx, &node).filter(|_| is_usable) else {
+
+        let Some(facts) = facts_of(ctx, &node) else {
             return (0, None);
         };
         let dealt = self.deal(lane, supply, ctx);
@@ -325,19 +325,17 @@ impl Placer<'_> {
         ctx: &Ctx<'_>,
     ) -> bool {
         let need = need_of(&job.spec);
-        let Some(facts) =
-            facts_of(ctx, &node).filter(|facts| job.durable && could_ever(&need, facts).is_ok())
-        else {
+        let Some(facts) = facts_of(ctx, &node) else {
             return false;
         };
-        let is_avoided =
-            self.scheduler.failing.avoids(&node, ctx.now) || job.is_backed_off(&node, ctx.now);
-        let delays = PlatformDelays::of(job, &self.scheduler.queue, ctx);
-        if (is_avoided && another_could_run(job, ctx))
-            || delays.remaining(facts.platform, ctx).is_some()
-            || job.batch.avoids(&node, ctx.now)
-            || (job.is_host_bound() && !self.can_use(job, node, ctx))
-        {
+        // A suspected node is no candidate, but its offer counts.
+        let offered = CachedNode {
+            node,
+            facts,
+            load: load.copied().unwrap_or_default(),
+            age: Duration::ZERO,
+        };
+        if !self.selector(job, Purpose::Hold, ctx).accepts(&offered) {
             return false;
         }
         load.filter(|_| need.max_slowdown.is_finite())
@@ -345,19 +343,6 @@ impl Placer<'_> {
                 let judge = |fit: &dyn Fit| fit.fit(&need, &facts, load).within(&need);
                 ctx.knowledge.judge(&ctx.config.policy, judge).is_ok()
             })
-    }
-
-    /// Whether a job's volumes and ports allow a node.
-    fn can_use(&self, job: &Job, node: NodeId, ctx: &Ctx<'_>) -> bool {
-        let has_volumes = match self.scheduler.binding(&job.spec, self.jobs, ctx) {
-            Binding::None | Binding::First => true,
-            Binding::To(home, _) => home == node,
-            Binding::Apart(_) => false,
-        };
-        let with_data = self.nodes_with_anonymous_volumes(job);
-        has_volumes
-            && (with_data.contains(&node) || !with_data.iter().any(|other| ctx.is_alive(other)))
-            && self.scheduler.port_taken(job, &node, self.jobs).is_none()
     }
 }
 

@@ -2,10 +2,13 @@
 //! host. The host chooses the victims.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_placement::MeasuredFit;
 use starling_placement::Priority;
 use starling_placement::preempt::Cost;
+use starling_placement::select::Purpose;
 use starling_wire::sharing::{HoldMode, SharingMessage};
 use starling_wire::{Epoch, JobId, NodeId, TaskId, Time};
 
@@ -13,6 +16,7 @@ use super::explain::describe_capacity;
 use super::search::draw_scouts;
 use super::{Placer, Scheduler};
 use crate::context::Ctx;
+use crate::context::as_candidate;
 use crate::demand::{named_demand_of, need_of, to_wire};
 use crate::job::{Job, QueueKey};
 use crate::owner::jobs::Jobs;
@@ -280,18 +284,22 @@ impl Placer<'_> {
             };
             let held = self.scheduler.holds.of_job(id).map(|(_, hold)| hold.node);
             let spread = Spread::of(job, held, ctx.gossip);
-            let usable = search
+            let selector = self.selector(job, Purpose::Preempt, ctx);
+            let nodes = search
                 .costs
-                .iter()
-                .filter(|(node, _)| ctx.shares(node) && self.suits(job, **node, None, ctx));
-            let best = usable.min_by_key(|(node, cost)| {
-                (
-                    cost.priority,
-                    spread.as_ref().map(|it| it.beside(node)),
-                    **cost,
-                )
+                .keys()
+                .filter_map(|node| as_candidate(ctx.gossip)(ctx.gossip.member(node)?));
+            let nodes = nodes.filter(|it| ctx.shares(&it.node) && selector.accepts(it));
+            let tiers = selector
+                .select(nodes, spread, &BTreeSet::new())
+                .tiers(1, &MeasuredFit);
+            let ranked = tiers.iter().enumerate().flat_map(|(tier, nodes)| {
+                nodes
+                    .iter()
+                    .filter_map(move |it| Some((tier, it.node, *search.costs.get(&it.node)?)))
             });
-            let (best, key) = (best.map(|(node, cost)| (*node, *cost)), job.queue_key());
+            let best = ranked.min_by_key(|(tier, _, cost)| (cost.priority, *tier, *cost));
+            let (best, key) = (best.map(|(_, node, cost)| (node, cost)), job.queue_key());
             let Some(search) = self.scheduler.preemptions.searches.get_mut(&id) else {
                 return;
             };

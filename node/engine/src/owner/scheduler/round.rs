@@ -5,17 +5,19 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_placement::Miss;
 use starling_placement::plan::CachedNode;
 use starling_placement::sample::size;
+use starling_placement::select::{Exclusion, Purpose, is_free};
 use starling_placement::{
-    Answer, Decision, Need, NodeLoad, Plan, Priority, Rule, best, could_ever, feasible, plan, share,
+    Answer, Decision, Need, NodeLoad, Plan, Priority, Rule, best, plan, share,
 };
 use starling_wire::{JobId, JobSpec, NodeId, Time};
 
 use super::candidates::{facts_of, sample_view};
 use super::claim::ClaimSource;
 use super::explain::{self, describe_capacity, explain};
-use super::platforms::PlatformDelays;
+use super::selector::Selector;
 use super::volumes::Binding;
 use super::{Placer, Scheduler};
 use crate::context::{Ctx, as_candidate};
@@ -25,6 +27,7 @@ use crate::job::{Job, QueueKey, SearchLog, bounded_reason};
 use crate::owner::Owner;
 use crate::owner::jobs::Jobs;
 use crate::owner::timers::Timer;
+use crate::owner::zones::Spread;
 use crate::owner::zones::is_spread;
 use crate::scout;
 
@@ -38,8 +41,6 @@ const MAX_ASKED: usize = 8;
 const MAX_PROBE_FACTOR: usize = 4;
 /// Maximum number of probes for a job about which only hosts can decide.
 const MAX_HOST_PROBES: usize = 64;
-/// Maximum number of nodes listed as ruled out by a port or a volume.
-const MAX_RULED_OUT: usize = 16;
 /// The next candidate is also probed if its cached score beats the best reply by this margin. A score of 1 is a task's
 /// best speed.
 const MARGIN: f64 = 0.1;
@@ -68,8 +69,9 @@ pub(super) struct Round {
     answers: BTreeMap<NodeId, ProbeReply>,
     /// The reasons that hosts gave for accepting no task.
     reasons: BTreeMap<NodeId, String>,
-    /// Nodes where a task that this node placed holds a port that these need.
-    port_conflicts: Vec<NodeId>,
+    pub(super) excluded: Vec<(NodeId, Exclusion)>,
+    /// Whether nodes at other sites were passed over.
+    is_local: bool,
     /// The time until which the job avoids slow candidates, if the round omitted any.
     delayed_until: Option<Time>,
     begun: Time,
@@ -78,6 +80,15 @@ pub(super) struct Round {
 }
 
 impl Round {
+    /// Nodes where a task that this node placed holds a port that these need.
+    fn port_conflicts(&self) -> impl Iterator<Item = NodeId> {
+        let conflicts = self
+            .excluded
+            .iter()
+            .filter(|(_, why)| matches!(why, Exclusion::Unfit(Miss::Port(_))));
+        conflicts.map(|(node, _)| *node)
+    }
+
     /// The conflicting port that a node reported, or 0.
     pub(super) fn taken(&self, node: &NodeId) -> u16 {
         self.answers.get(node).map_or(0, |(_, _, taken)| *taken)
@@ -134,47 +145,44 @@ impl Placer<'_> {
             self.scheduler.queue.end_round(&key, request);
             return;
         }
-        let spec = Arc::clone(&job.spec);
-        let need = planned_need(&spec);
-        let binding = self.scheduler.binding(&spec, self.jobs, ctx);
-        let delays = PlatformDelays::of(job, &self.scheduler.queue, ctx);
-        let is_fast = |node| {
-            facts_of(ctx, node).is_none_or(|it| delays.remaining(it.platform, ctx).is_none())
-        };
-        // Scouts offer free nodes. If all are slow, the job needs the waitlists of busy ones.
-        let places = places.filter(|it| binding == Binding::None && it.iter().any(is_fast));
-        let most = match binding {
-            Binding::First => 1,
-            _ => ready.min(ROUND_TASKS),
-        };
-        let sampled = if spec.sharing.has_affinity() {
-            ROUND_TASKS
+        let mut selector = self.selector(job, Purpose::Place, ctx);
+        let need = planned_need(&job.spec);
+        selector.need = need;
+        let most = if selector.is_single() {
+            1
         } else {
-            most
+            ready.min(ROUND_TASKS)
         };
-        let view = self.view_for(&need, sampled, &binding, places, ctx);
-        let (mut view, port_conflicts, most) =
-            self.usable(view, job, &need, most, entry.asked(), ctx);
-        let delay = delays.omit_slow(&mut view, ctx);
-        let is_asked = ctx.config.policy.live && places.is_none();
-        let mut plan = if places.is_some() {
+        let (view, is_current) = self.view_for(job, &selector, most, places, ctx);
+        let delay = selector.delays.as_ref().and_then(|delays| {
+            let free = view.iter().filter(|node| is_free(&need, node));
+            free.filter_map(|node| delays.remaining(node.facts.platform))
+                .min()
+        });
+        let spread = Spread::of(job, std::iter::empty(), ctx.gossip);
+        let mut selection = selector.select(view, spread, entry.asked());
+        let tier = ctx
+            .knowledge
+            .judge(&ctx.config.policy, |fit| selection.next_tier(most, fit));
+        let (view, excluded) = (tier.nodes, selection.excluded);
+        let most = if tier.is_single { 1 } else { most };
+        let delay = delay.filter(|_| excluded.iter().any(|(_, why)| *why == Exclusion::Slow));
+        let plan = if is_current {
             scout::best_of(&need, most, &view, ctx)
         } else {
             self.plan_by_view(&need, most, job.needs_host(), &view, ctx)
         };
-        let waits_at = port_conflicts.iter().map(|(node, _)| *node).collect();
-        let others = port_conflicts.into_iter().chain(binding.others(ctx));
-        plan.ruled_out.extend(others.take(MAX_RULED_OUT));
         let asked = plan.candidates.iter().take(plan.probes);
         let mut round = Round {
             job: key.job,
             asked: asked.map(|candidate| candidate.node).collect(),
             plan,
-            is_asked,
+            is_asked: ctx.config.policy.live && !is_current,
             deadline: ctx.reply_deadline(ctx.config.probe_timeout),
             answers: BTreeMap::new(),
             reasons: BTreeMap::new(),
-            port_conflicts: waits_at,
+            excluded,
+            is_local: tier.is_local,
             delayed_until: delay.map(|delay| ctx.now + delay),
             begun: ctx.now,
             most,
@@ -213,20 +221,40 @@ impl Placer<'_> {
         }
     }
 
-    /// The candidates of a round: `places`, the view, or the node that has the job's volumes.
+    /// The candidates of a round, and whether they are the `places` of scouts, whose load is current.
     fn view_for<'a>(
         &self,
-        need: &Need<'_>,
+        job: &Job,
+        selector: &Selector<'_>,
         most: u32,
-        binding: &Binding,
         places: Option<&BTreeSet<NodeId>>,
         ctx: &mut Ctx<'a>,
-    ) -> Vec<CachedNode<'a, NodeId>> {
-        match (binding, places) {
-            (Binding::To(home, _), _) => self.cached_nodes(&BTreeSet::from([*home]), ctx),
-            (Binding::Apart(..), _) => Vec::new(),
-            (_, Some(places)) => self.cached_nodes(places, ctx),
-            (_, None) => sample_view(need, most, &self.scheduler.backoff, ctx),
+    ) -> (Vec<CachedNode<'a, NodeId>>, bool) {
+        match (
+            &selector.binding,
+            places.map(|places| self.cached_nodes(places, ctx)),
+        ) {
+            (Binding::To(home, _), _) => {
+                // `why` lists some of the others.
+                let nodes = ctx
+                    .gossip
+                    .live()
+                    .take(explain::MAX_RULED_OUT)
+                    .chain([*home]);
+                (self.cached_nodes(&nodes.collect(), ctx), false)
+            }
+            (Binding::None, Some(view)) if selector.is_content_with(&view, most) => (view, true),
+            _ => {
+                let sampled = if job.spec.sharing.has_affinity() {
+                    ROUND_TASKS
+                } else {
+                    most
+                };
+                (
+                    sample_view(&selector.need, sampled, &self.scheduler.backoff, ctx),
+                    false,
+                )
+            }
         }
     }
 
@@ -266,9 +294,7 @@ impl Placer<'_> {
         let gossip = ctx.gossip;
         let members = places.iter().filter_map(|node| gossip.member(node));
         let members = members.filter_map(as_candidate(gossip));
-        let mut view: Vec<_> = members
-            .filter(|known| self.scheduler.backoff.trusts(&known.node, ctx.now))
-            .collect();
+        let mut view: Vec<_> = members.collect();
         for claim in self.scheduler.claims.iter() {
             let place = view.iter_mut().find(|known| known.node == claim.node);
             if let (Some(place), Some(job)) = (place, self.jobs.get(&claim.job)) {
@@ -387,20 +413,20 @@ impl Placer<'_> {
         if placed < ready {
             // Other sampled candidates may have the capacity that these lacked.
             let has_more = placed > 0 && round.plan.candidates.len() > round.asked.len();
-            let progress = has_more || self.tries_other_domains(&key, &round);
+            let progress = has_more || self.tries_next_tier(&key, &round);
             if !(progress && self.scheduler.queue.add_asked(&key, &round.asked)) {
                 self.block(key, &round, decision, slows, ctx);
             }
         }
     }
 
-    /// Whether a round that placed nothing is followed by one in domains with more replicas. The load of the nodes in the
-    /// emptiest domains does not show whether a job with affinity or named resources can run there.
-    fn tries_other_domains(&self, key: &QueueKey, round: &Round) -> bool {
+    /// Whether a round that left tasks is followed by one in the next tier: at other sites, or in domains with more
+    /// replicas. The load of a node does not show whether its host will accept a task.
+    fn tries_next_tier(&self, key: &QueueKey, round: &Round) -> bool {
         let job = self
             .jobs
             .get(&key.job)
-            .filter(|job| job.needs_host() && is_spread(job));
+            .filter(|job| round.is_local || (job.needs_host() && is_spread(job)));
         let entry = self
             .scheduler
             .queue
@@ -483,7 +509,7 @@ impl Placer<'_> {
         let (demand, needs_host) = (job.demand(), job.needs_host());
         let text = if round.plan.candidates.is_empty() && job.batch.avoids_any(ctx.now) {
             "a node that its framework has not declined".to_owned()
-        } else if round.plan.candidates.is_empty() && round.port_conflicts.is_empty() {
+        } else if round.plan.candidates.is_empty() && round.port_conflicts().next().is_none() {
             explain::describe_node(&job.spec).to_owned()
         } else if round.delayed_until.is_some() {
             explain::FASTER_NODE.to_owned()
@@ -516,7 +542,7 @@ impl Placer<'_> {
         let most = (blocked.count * WAITLISTS).max(least).min(MAX_WAITLISTS);
         let candidates = round.plan.candidates.iter().map(|ranked| ranked.node);
         let earlier = blocked.asked.into_iter();
-        let others = earlier.chain(round.port_conflicts.iter().copied());
+        let others = earlier.chain(round.port_conflicts());
         self.join_waitlists(
             candidates.chain(others).take(most),
             &demand,
@@ -558,13 +584,7 @@ fn answers<'a>(
 /// The fraction of the eligible nodes that have free capacity for a task.
 #[allow(clippy::cast_precision_loss)]
 fn free(need: &Need<'_>, view: &[CachedNode<'_, NodeId>]) -> f64 {
-    let able = view
-        .iter()
-        .filter(|known| could_ever(need, &known.facts).is_ok());
-    let roomy = able
-        .clone()
-        .filter(|known| feasible(need, &known.facts, &known.load).is_ok());
-    roomy.count() as f64 / able.count().max(1) as f64
+    view.iter().filter(|node| is_free(need, node)).count() as f64 / view.len().max(1) as f64
 }
 
 impl Owner {

@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rand::RngExt;
+use starling_placement::Need;
 use starling_placement::plan::CachedNode;
-use starling_placement::{Need, could_ever, feasible};
+use starling_placement::select::{Purpose, is_free};
 use starling_wire::jobs::CandidateNode;
 use starling_wire::{JobId, JobSpec, NodeId};
 
@@ -65,8 +66,7 @@ impl Placer<'_> {
         // Replicas are spread over the zones of all nodes.
         let sees_all =
             zones::is_spread(job) && (job.spec.sharing.spread.is_some() || zones::has_several(ctx));
-        // A scout ranks its nodes regardless of their site.
-        let sees_all = sees_all || ctx.gossip.has_remote_members();
+
         // A scout may suggest only nodes that were declined.
         let sees_all = sees_all || job.batch.avoids_any(ctx.now);
         policy.live && policy.scouts && !job.is_host_bound() && !sees_all
@@ -222,9 +222,7 @@ fn all_are_poor(need: &Need<'_>, places: &[CachedNode<'_, NodeId>], ctx: &Ctx<'_
         let is_good = |place: &CachedNode<'_, NodeId>| {
             let score = fit.fit(need, &place.facts, &place.load);
             let loss = score.predicted.map_or(0.0, |predicted| predicted.loss());
-            feasible(need, &place.facts, &place.load).is_ok()
-                && score.within(need).is_ok()
-                && loss <= MAX_LOSS
+            is_free(need, place) && score.within(need).is_ok() && loss <= MAX_LOSS
         };
         fit.spreads(need) && !places.iter().any(is_good)
     })
@@ -252,13 +250,15 @@ pub(super) fn draw_scouts(
         let start = NodeId(ctx.rng.random());
         let able = || {
             let members = gossip.members_from(&start).filter_map(as_candidate(gossip));
-            members.filter(|member| could_ever(need, &member.facts).is_ok())
+            members.filter(|member| Purpose::Place.admits(need, member))
         };
-        let roomy = able().find(|member| feasible(need, &member.facts, &member.load).is_ok());
+        let roomy = able().find(|member| is_free(need, member));
         let Some(drawn) = roomy.or_else(|| able().next()) else {
             break;
         };
         let mut theirs = all.of(&drawn.node);
+        // Probing the local hosts is faster than asking a scout at another site.
+        theirs.retain(|scout| !gossip.is_remote(scout));
         theirs.retain(|scout| !scouts.contains(scout) && !asked.contains(scout));
         if theirs.contains(&ctx.me) {
             scouts.push(ctx.me);

@@ -2,46 +2,57 @@
 
 use std::collections::BTreeSet;
 
-use starling_placement::plan::CachedNode;
-use starling_placement::{Need, site};
+use starling_gossip::Gossip;
+use starling_placement::site;
 use starling_wire::NodeId;
 
-use super::Placer;
-use crate::context::Ctx;
 use crate::job::Job;
+use crate::owner::jobs::Jobs;
 
-impl Placer<'_> {
-    /// Restricts the view to the best site for `tasks` tasks of a job.
-    pub(super) fn prefer_site(
-        &self,
-        view: &mut Vec<CachedNode<'_, NodeId>>,
-        job: &Job,
-        need: &Need<'_>,
-        tasks: u32,
-        ctx: &Ctx<'_>,
-    ) {
-        let gossip = ctx.gossip;
-        // Hosts may refuse a task although their load allows it, so a job that has found no place considers all sites.
-        if job.waits.is_some() || job.needs_host() || !gossip.has_remote_members() {
-            return;
-        }
-        let mut homes = self.hosts_of_used_services(job, ctx);
+pub(super) struct Sites<'a> {
+    gossip: &'a Gossip,
+    /// The nodes near which the job should run.
+    homes: BTreeSet<NodeId>,
+    /// The size of its files.
+    bytes: u64,
+}
+
+impl<'a> Sites<'a> {
+    pub(super) fn of(job: &Job, jobs: &Jobs, gossip: &'a Gossip) -> Self {
+        let mut homes = Self::hosts_of_used_services(job, jobs);
         if homes.is_empty() {
             homes.insert(job.taker);
         }
-        let sizes = job.spec.files.iter().map(|file| file.size);
-        let bytes = sizes.fold(0, u64::saturating_add);
-        let penalty = |node: &NodeId| {
-            let is_elsewhere = !homes.iter().any(|home| gossip.share_site(home, node));
-            site::penalty(is_elsewhere, if gossip.is_remote(node) { bytes } else { 0 })
-        };
-        ctx.knowledge.judge(&ctx.config.policy, |fit| {
-            site::keep_nearest(view, need, tasks, fit, penalty);
-        });
+        let bytes = job
+            .spec
+            .files
+            .iter()
+            .map(|file| file.size)
+            .fold(0, u64::saturating_add);
+        Self {
+            gossip,
+            homes,
+            bytes,
+        }
+    }
+
+    pub(super) fn distance(&self, node: &NodeId) -> f64 {
+        let is_elsewhere = !self
+            .homes
+            .iter()
+            .any(|home| self.gossip.share_site(home, node));
+        site::penalty(
+            is_elsewhere,
+            if self.gossip.is_remote(node) {
+                self.bytes
+            } else {
+                0
+            },
+        )
     }
 
     /// The hosts of the jobs that a job connects to or waits for, among the jobs that this node acts for.
-    fn hosts_of_used_services(&self, job: &Job, ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
+    fn hosts_of_used_services(job: &Job, jobs: &Jobs) -> BTreeSet<NodeId> {
         let spec = &job.spec;
         let awaited = spec.after.iter().map(|after| &after.name);
         let names = spec.services.iter().chain(awaited);
@@ -49,8 +60,8 @@ impl Placer<'_> {
         if names.is_empty() {
             return BTreeSet::new();
         }
-        let open = self.jobs.values();
-        let open = open.filter(|other| other.actor == ctx.me && !other.state.is_over());
+        let open = jobs.values();
+        let open = open.filter(|other| other.actor == job.actor && !other.state.is_over());
         let used = open.filter(|other| names.contains(&other.spec.resolve_name(&other.spec.name)));
         let tasks = used.flat_map(|other| &other.tasks);
         let placed = tasks.filter(|task| task.state.is_placed());

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_gossip::MemberState;
-use starling_placement::Miss;
 use starling_wire::{JobId, JobSpec, NodeId, TaskId, VolumeHome};
 
 use super::{Placer, Scheduler};
@@ -26,25 +25,6 @@ pub(super) enum Binding {
     To(NodeId, String),
     /// Nowhere, because no node has all its volumes in a usable state. The text is what the tasks wait for.
     Apart(String),
-}
-
-impl Binding {
-    /// The nodes that the binding rules out.
-    pub(super) fn others<'a>(
-        &'a self,
-        ctx: &Ctx<'a>,
-    ) -> impl Iterator<Item = (NodeId, Miss)> + use<'a> {
-        let bound = match self {
-            Self::To(home, volume) => Some((home, volume)),
-            _ => None,
-        };
-        let gossip = ctx.gossip;
-        bound.into_iter().flat_map(move |(home, volume)| {
-            let live = gossip.members().filter(|member| member.state.is_live());
-            let others = live.filter(|member| member.node != *home);
-            others.map(|member| (member.node, Miss::Volume(volume.clone())))
-        })
-    }
 }
 
 impl Scheduler {

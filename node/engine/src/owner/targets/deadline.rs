@@ -9,8 +9,10 @@ use starling_wire::{JobId, PerformanceTarget, TaskId};
 use super::Supervision;
 use super::meters::Meter;
 use crate::context::Ctx;
+use crate::demand::least_need_of;
 use crate::job::Job;
 use crate::owner::Owner;
+use crate::owner::scheduler::candidates::facts_of;
 use crate::owner::workloads::moves::MoveReason;
 use crate::sizing::estimate::{possible_hosts, speed_on};
 use crate::sizing::{Shortfall, TargetSample, TargetState};
@@ -64,6 +66,7 @@ fn obstacle(job: &Job, meter: &Meter) -> Shortfall {
 
 /// The late tasks that finish sooner on another node, each with its size there and the seconds that it would need here.
 fn plan_restarts<'a>(
+    owner: &Owner,
     job: &Job,
     late: impl Iterator<Item = (u32, &'a Meter)>,
     (elapsed, allowed): (f64, f64),
@@ -75,7 +78,9 @@ fn plan_restarts<'a>(
     let mut moves = Vec::new();
     for (index, meter) in late.take(MAX_STRAGGLERS) {
         if hosts.is_empty() {
-            hosts.extend(possible_hosts(&job.spec, ctx.gossip).map(|it| {
+            let nodes = possible_hosts(&job.spec, ctx.gossip);
+            let tiers = owner.move_targets(job, least_need_of(&job.spec), nodes, ctx.gossip);
+            hosts.extend(tiers.iter().flatten().map(|it| {
                 (
                     it.node,
                     it.load.free.cpu,
@@ -86,10 +91,8 @@ fn plan_restarts<'a>(
         let (Some(forecast), Some(left)) = (meter.report.forecast, seconds_left(meter)) else {
             continue;
         };
-        let speed = hosts
-            .iter()
-            .find(|(node, ..)| *node == meter.node)
-            .map_or(1.0, |(.., speed)| *speed);
+        let speed = facts_of(ctx, &meter.node)
+            .map_or(1.0, |it| speed_on(class, it.platform, ctx.knowledge));
         let (size, work) = (
             meter.size().cpu,
             Duration::from_millis(forecast.work_ms).as_secs_f64() * speed,
@@ -239,7 +242,7 @@ impl Owner {
                 || job.spec.cpu_limit == Some(meter.size().cpu)
                 || obstacle(job, meter) == Shortfall::NotCpuBound
         });
-        let moves = plan_restarts(job, late, (elapsed, allowed), budget, ctx);
+        let moves = plan_restarts(self, job, late, (elapsed, allowed), budget, ctx);
         let (spec, mut size) = (std::sync::Arc::clone(&job.spec), job.spec.need);
         size.cpu = moves
             .iter()

@@ -8,7 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use starling_placement::{Priority, feasible};
+use starling_placement::Priority;
+use starling_placement::select::is_free;
 use starling_wire::job::Partition;
 use starling_wire::jobs::{JobMessage, MAX_TASKS, Phase, Report};
 use starling_wire::update::Order;
@@ -271,8 +272,7 @@ impl Owner {
                 .at(&known.node)
                 .filter(|task| task.job == job.id)
                 .count();
-            (feasible(&need, &known.facts, &known.load).is_ok()
-                || (preempts && known.load.running as usize > own))
+            (is_free(&need, &known) || (preempts && known.load.running as usize > own))
                 && self
                     .scheduler
                     .port_taken(job, &known.node, &self.jobs)

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::Gossip;
-use starling_placement::{could_ever, feasible};
+use starling_placement::select::Purpose;
 use starling_wire::job::Partition;
 use starling_wire::update::Order;
 use starling_wire::{JobId, JobSpec, NodeId, TaskId, Time};
@@ -149,8 +149,7 @@ impl Owner {
             .apart
             .iter()
             .any(|name| job.spec.resolve_name(name) == own_name);
-        self.scheduler.port_taken(job, node, &self.jobs).is_none()
-            && !(is_exclusive && self.replicas_on(job, node) > 0)
+        !(is_exclusive && self.replicas_on(job, node) > 0)
             && self.liveness.grace_period(node, now).is_zero()
     }
 
@@ -165,7 +164,7 @@ impl Owner {
         let need = need_of(&job.spec);
         let nodes = gossip.members().filter_map(as_candidate(gossip));
         let nodes: Vec<_> = nodes
-            .filter(|it| !it.load.draining && could_ever(&need, &it.facts).is_ok())
+            .filter(|it| Purpose::Place.admits(&need, it))
             .collect();
         let counts: BTreeMap<_, _> = nodes
             .iter()
@@ -175,10 +174,11 @@ impl Owner {
         if moves == 0 {
             return Default::default();
         }
-        let open = nodes.iter().filter(|known| {
-            feasible(&need, &known.facts, &known.load).is_ok()
-                && self.can_receive(job, &known.node, gossip.now())
-        });
+        let open = self.move_targets(job, need, nodes.iter().copied(), gossip);
+        let open = open
+            .iter()
+            .flatten()
+            .filter(|it| self.can_receive(job, &it.node, gossip.now()));
         let open: Vec<Domain<'_>> = open.map(|known| spread.domain(&known.node)).collect();
         let is_changing = job.is_updating()
             || self.workloads.successor(job.id, &self.jobs).is_some()

@@ -1,35 +1,29 @@
 //! Tasks that could not start: that is the node's fault more often than the program's.
 
-use starling_gossip::{Member, MemberState};
-use starling_placement::could_ever;
+use starling_placement::select::Purpose;
 use starling_wire::{NodeId, Outcome, TaskId};
 
 use crate::context::Ctx;
+use crate::context::as_candidate;
 use crate::demand::need_of;
 use crate::effect::EventKind;
 use crate::invariant::violated;
 use crate::job::Job;
 use crate::owner::Owner;
 use crate::owner::events::emit;
-use crate::owner::scheduler::candidates::facts_of;
 use crate::owner::scheduler::claim::REFUSAL_DELAY;
 
 /// Number of nodes on which a task must fail to start before it counts as failed.
 const MAX_STARTS: u32 = 3;
 
 /// Whether a node that is not backed off for this job could run its tasks.
-pub(in crate::owner) fn another_could_run(job: &Job, ctx: &Ctx<'_>) -> bool {
+fn another_could_run(job: &Job, ctx: &Ctx<'_>) -> bool {
     let need = need_of(&job.spec);
-    let takes = |member: &Member<'_>| {
-        member.state == MemberState::Alive
-            && !member.load.draining
-            && !job.is_backed_off(&member.node, ctx.now)
-            && ctx.volumes.elsewhere(&job.spec, member.node).is_none()
-    };
-    let mut others = ctx.gossip.members().filter(takes);
-    others.any(|member| {
-        let facts = facts_of(ctx, &member.node);
-        facts.is_some_and(|facts| could_ever(&need, &facts).is_ok())
+    let mut nodes = ctx.gossip.members().filter_map(as_candidate(ctx.gossip));
+    nodes.any(|it| {
+        Purpose::Place.admits(&need, &it)
+            && !job.is_backed_off(&it.node, ctx.now)
+            && ctx.volumes.elsewhere(&job.spec, it.node).is_none()
     })
 }
 

@@ -10,6 +10,7 @@ use starling_wire::JobId;
 
 use super::{Fleet, MINUTE, Scaler, Supervision};
 use crate::context::Ctx;
+use crate::demand::need_of;
 use crate::job::Job;
 use crate::owner::Owner;
 use crate::owner::workloads::moves::MoveReason;
@@ -25,6 +26,7 @@ const MOVE_GAIN: f64 = 1.25;
 
 /// The index of the replica that gains most by a move, and its new size. Size counts only if hosts have refused growth.
 fn best_move(
+    owner: &Owner,
     job: &Job,
     (fleet, change): (&Fleet, &Adjustment),
     is_refused: bool,
@@ -41,7 +43,10 @@ fn best_move(
     }
     let class = ClassId::of(&job.spec.class_name());
     let hosts = possible_hosts(&job.spec, ctx.gossip).filter(|it| !taken.contains(&it.node.head()));
-    let offers = hosts.map(|it| {
+    let mut need = need_of(&job.spec);
+    need.resources.cpu = worst.size;
+    let tiers = owner.move_targets(job, need, hosts, ctx.gossip);
+    let offers = tiers.first()?.iter().map(|it| {
         let speed = speed_on(class, it.facts.platform, ctx.knowledge);
         Replica::new(it.load.free.cpu.min(wanted), speed)
     });
@@ -77,7 +82,7 @@ impl Owner {
             .refused_since
             .is_some_and(|since| since + MINUTE <= ctx.now);
         scaler.next_move = ctx.now + MINUTE / 6;
-        let (index, cpu) = best_move(job, (fleet, change), is_refused, ctx)?;
+        let (index, cpu) = best_move(self, job, (fleet, change), is_refused, ctx)?;
         scaler.next_move =
             ctx.now + Backoff::new(MOVE_INTERVAL, MOVE_INTERVAL * 32).nth(scaler.moves);
         scaler.moves += u32::from(!is_refused);
