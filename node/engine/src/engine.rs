@@ -7,6 +7,7 @@ mod projects;
 mod removals;
 mod replicas;
 mod sizing;
+mod tables;
 mod trust;
 mod volume_checks;
 mod volume_copies;
@@ -27,6 +28,7 @@ use starling_placement::items::AssignedItem;
 use starling_wire::jobs::JobMessage;
 use starling_wire::{Epoch, JobFile, JobId, NodeId, PROTOCOL, Signer, TaskId, Time};
 
+use self::tables::Comparisons;
 use crate::batch::OpenOffer;
 use crate::config::Config;
 use crate::context::Ctx;
@@ -63,6 +65,7 @@ pub struct Engine {
     proofs: Proofs,
     removals: Removals,
     trust: Trust,
+    comparisons: Comparisons,
     ledger: Ledger,
     rng: ChaCha12Rng,
     /// The nodes for which this node is a scout.
@@ -131,6 +134,7 @@ impl Engine {
             proofs: Proofs::default(),
             removals: Removals::default(),
             trust: Trust::default(),
+            comparisons: Comparisons::default(),
             ledger: Ledger::default(),
             rng,
             group: Group::default(),
@@ -249,12 +253,8 @@ impl Engine {
             return;
         }
         self.host.scouts_mut().on_link_up(&peer, now);
-        self.projects.on_link_up(peer, now);
-        self.removals.on_link_up(peer, now);
+        self.comparisons.new_peers.insert(peer);
         self.with_gossip(now, fx, |g, out| g.link_up(now, peer, out));
-        if !self.volumes.is_empty() {
-            self.volumes.uncompared.insert(peer);
-        }
     }
 
     /// Runs the work that is due. Call this at each deadline and after each batch of inputs, so that the reports of a
@@ -264,13 +264,11 @@ impl Engine {
             self.with_gossip(now, fx, |g, out| g.tick(now, out));
         }
         self.maintain_volumes(now, fx);
-        self.compare_projects(now, fx);
-        self.compare_removals(now, fx);
+        self.compare_tables(now, fx);
         self.sweep_proofs(now, fx);
         self.maintain_trust(now, fx);
         let due = |at: Option<Time>| at.is_some_and(|at| at <= now);
-        let idle =
-            !self.touched && !self.gossip.has_changed_cells() && self.volumes.uncompared.is_empty();
+        let idle = !self.touched && !self.gossip.has_changed_cells();
         if idle && !due(self.owner.next_deadline()) && !due(self.host.next_deadline()) {
             return;
         }
@@ -289,9 +287,6 @@ impl Engine {
         self.drain_loopback(now, fx);
         self.learn_sizes(now);
         self.learn(now, fx);
-        if !self.volumes.uncompared.is_empty() {
-            self.compare_volumes(now, fx);
-        }
         self.load_changed(now, fx);
         if let Some(hosts) = self.owner.take_hold_hosts() {
             self.gossip.keep_links(hosts);
@@ -335,8 +330,7 @@ impl Engine {
             self.owner.next_deadline(),
             self.host.next_deadline(),
             self.volumes.next,
-            self.projects.next_deadline(),
-            self.removals.next_deadline(),
+            self.comparisons.next,
             self.trust.next_deadline(),
         ]
         .into_iter()

@@ -35,6 +35,7 @@ mod saved;
 pub mod schedule;
 mod scout;
 pub mod sizing;
+mod table;
 #[cfg(test)]
 mod testing;
 mod text;

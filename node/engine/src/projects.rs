@@ -2,7 +2,7 @@
 //!
 //! An entry without settings only names a ledger. It is not stored, and expires unless an owner renews it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::{Gossip, MemberState};
@@ -10,9 +10,12 @@ use starling_placement::Amounts;
 use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_placement::items::{self, WHOLE, is_resource_name};
 use starling_wire::ids::rendezvous;
+use starling_wire::jobs::JobMessage;
 use starling_wire::sharing::ProjectEntry;
+use starling_wire::sharing::SharingMessage;
 use starling_wire::{NodeId, SpecError, Time, codec};
 
+use crate::table::{Row, Table};
 use crate::versions::knows_v8;
 
 /// Maximum number of entries.
@@ -25,10 +28,6 @@ const MAX_RESOURCES: usize = 19;
 const MAX_WEIGHT: u32 = 1_000_000_000;
 /// Lifetime of an entry without settings. It is renewed after half of this.
 const LIFETIME: Duration = Duration::from_secs(600);
-/// Interval at which the table is compared with that of a random peer.
-const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
-/// Delay before the table is compared with that of a new peer, whose version must be known first.
-const LINK_DELAY: Duration = Duration::from_millis(200);
 
 /// How long the capacity of the mean node is used before it is computed again.
 const UNIT_LIFETIME: Duration = Duration::from_secs(5);
@@ -84,20 +83,17 @@ pub struct ProjectStatus {
 
 #[derive(Debug, Default)]
 pub(crate) struct Projects {
-    /// Each entry, and since when this node has known its ledger and the resources that its quota limits.
-    entries: BTreeMap<String, (ProjectEntry, Time)>,
-    /// New peers with which the table has not been compared.
-    uncompared: BTreeSet<NodeId>,
-    next_comparison: Option<Time>,
+    pub(crate) entries: Table<ProjectEntry>,
+    stable_since: BTreeMap<String, Time>,
 }
 
 impl Projects {
     pub(crate) fn get(&self, name: &str) -> Option<&ProjectEntry> {
-        self.entries.get(name).map(|(entry, _)| entry)
+        self.entries.get(name)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &ProjectEntry> {
-        self.entries.values().map(|(entry, _)| entry)
+        self.entries.values()
     }
 
     pub(crate) fn weight(&self, name: &str) -> u32 {
@@ -116,7 +112,7 @@ impl Projects {
 
     /// Since when a project's ledger and the resources that its quota limits have been unchanged.
     pub(crate) fn stable_since(&self, name: &str) -> Option<Time> {
-        self.entries.get(name).map(|(_, since)| *since)
+        self.stable_since.get(name).copied()
     }
 
     /// Checks that an entry is valid and has space in the table.
@@ -159,32 +155,13 @@ impl Projects {
         if has_expired(news, now) || self.check(news).is_err() {
             return None;
         }
-        self.next_comparison.get_or_insert(now + COMPARE_INTERVAL);
-        let empty = || {
-            (
-                ProjectEntry {
-                    name: news.name.clone(),
-                    ..ProjectEntry::default()
-                },
-                now,
-            )
-        };
-        let (entry, since) = self.entries.entry(news.name.clone()).or_insert_with(empty);
-        let order = |it: &ProjectEntry| (it.version, it.weight, codec::encode(&it.quota));
-        let later = if order(news) > order(entry) {
-            news
-        } else {
-            &*entry
-        };
-        let merged = ProjectEntry {
-            ledger: entry.ledger.max(news.ledger),
-            ..later.clone()
-        };
-        let limited = |it: &ProjectEntry| it.quota.map(|_, _| 0);
-        if merged.ledger != entry.ledger || limited(&merged) != limited(entry) {
-            *since = now;
+        let terms = |it: &ProjectEntry| (it.ledger, it.quota.map(|_, _| 0));
+        let before = self.get(&news.name).map(terms);
+        let has_changed = self.entries.merge(news);
+        if self.get(&news.name).map(terms) != before {
+            self.stable_since.insert(news.name.clone(), now);
         }
-        (std::mem::replace(entry, merged) != *entry).then_some(entry)
+        self.get(&news.name).filter(|_| has_changed)
     }
 
     /// A project's entry with a newly appointed ledger: the first live node in rendezvous order, except `avoided`. Admins
@@ -232,35 +209,17 @@ impl Projects {
             .fold(0, |sum, entry| sum ^ checksum(&codec::encode(entry)))
     }
 
-    pub(crate) fn on_link_up(&mut self, peer: NodeId, now: Time) {
-        if let Some(next) = &mut self.next_comparison {
-            *next = (*next).min(now + LINK_DELAY);
-            self.uncompared.insert(peer);
+    /// Removes expired entries.
+    pub(crate) fn expire(&mut self, now: Time) {
+        for entry in self
+            .entries
+            .rows()
+            .iter()
+            .filter(|entry| has_expired(entry, now))
+        {
+            self.entries.remove(&entry.name);
+            self.stable_since.remove(&entry.name);
         }
-    }
-
-    pub(crate) const fn next_deadline(&self) -> Option<Time> {
-        self.next_comparison
-    }
-
-    /// Removes expired entries, and returns the new peers with which the table is to be compared now.
-    pub(crate) fn begin_comparison(&mut self, gossip: &Gossip, now: Time) -> Vec<NodeId> {
-        self.entries
-            .retain(|_, (entry, _)| !has_expired(entry, now));
-        let is_known = |peer: &NodeId| {
-            gossip
-                .member(peer)
-                .is_some_and(|member| member.fixed.is_some())
-        };
-        self.uncompared.retain(|peer| gossip.is_linked(peer));
-        let peers = self.uncompared.extract_if(.., is_known).collect();
-        let delay = if self.uncompared.is_empty() {
-            COMPARE_INTERVAL
-        } else {
-            LINK_DELAY
-        };
-        self.next_comparison = (!self.entries.is_empty()).then(|| now + delay);
-        peers
     }
 }
 
@@ -279,6 +238,29 @@ pub(crate) fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })
+}
+
+impl Row for ProjectEntry {
+    type Key = String;
+    const SINCE: u32 = 8;
+    const CAPACITY: usize = MAX_PROJECTS;
+    const PER_MESSAGE: usize = 32;
+
+    fn key(&self) -> Self::Key {
+        self.name.clone()
+    }
+
+    fn join(&self, other: &Self) -> Self {
+        let order = |it: &&Self| (it.version, it.weight, codec::encode(&it.quota));
+        Self {
+            ledger: self.ledger.max(other.ledger),
+            ..std::cmp::max_by_key(other, self, order).clone()
+        }
+    }
+
+    fn message(rows: Vec<Self>) -> JobMessage {
+        SharingMessage::Projects(rows).into()
+    }
 }
 
 #[cfg(test)]

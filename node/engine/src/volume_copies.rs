@@ -5,21 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use starling_wire::{NodeId, StaticHash, Time, VolumeCopy, VolumeHome, VolumePart, codec};
+use starling_wire::jobs::JobMessage;
+use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
+use starling_wire::{NodeId, StaticHash, Time, VolumeCopy, VolumeHome, VolumePart};
 
 use crate::effect::Save;
 use crate::input::RequestId;
 use crate::saved::volumes as rows;
+use crate::table::{Row, Table};
 
-/// Maximum number of entries in the table.
-const MAX_ENTRIES: usize = 16_384;
 /// How long an older generation outlasts its newer one, which is briefly unknown after a change of home.
 const ORPHAN_RETENTION: Duration = Duration::from_secs(60);
 
 /// The table of copies, and the operations in progress.
 #[derive(Debug, Default)]
 pub(crate) struct VolumeCopies {
-    known: BTreeMap<(String, NodeId), VolumeCopy>,
+    pub(crate) known: Table<VolumeCopy>,
     /// Obsolete entries that have yet to be deleted from disk.
     dropped: Vec<(String, NodeId)>,
     /// The previous generation of this node's copies, by volume. Only this node knows them.
@@ -34,8 +35,6 @@ pub(crate) struct VolumeCopies {
     pub(crate) failovers: u64,
     /// Homes that are unreachable, and since when.
     pub(crate) absent: BTreeMap<NodeId, Time>,
-    /// When the table was last compared with another node's.
-    pub(crate) compared: Option<Time>,
 }
 
 /// The previous generation of a copy.
@@ -235,9 +234,9 @@ impl VolumeCopies {
     }
 
     pub(crate) fn restore(&mut self, copies: Vec<VolumeCopy>) {
-        let copies = copies.into_iter();
-        let keyed = copies.map(|copy| ((copy.volume.clone(), copy.node), copy));
-        self.known.extend(keyed);
+        for copy in copies {
+            self.known.merge(&copy);
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -278,22 +277,12 @@ impl VolumeCopies {
 
     /// A checksum of the table.
     pub(crate) fn sum(&self) -> StaticHash {
-        let all: Vec<_> = self.iter().collect();
-        StaticHash::of(&codec::encode(&all))
+        StaticHash::of(&self.known.encoded())
     }
 
     /// Merges an entry for a volume with this home. Returns whether the table changed.
     pub(crate) fn learn(&mut self, copy: &VolumeCopy, home: Option<&VolumeHome>) -> bool {
-        let key = (copy.volume.clone(), copy.node);
-        let known = self.known.get(&key);
-        let has_room = known.is_some() || self.known.len() < MAX_ENTRIES;
-        let counts = home.is_none_or(|home| still_counts(copy, home));
-        let news = known.is_none_or(|known| copy.replaces(known));
-        if !(copy.is_sane() && has_room && counts && news) {
-            return false;
-        }
-        self.known.insert(key, copy.clone());
-        true
+        copy.is_sane() && home.is_none_or(|home| still_counts(copy, home)) && self.known.merge(copy)
     }
 
     /// Drops the copies of earlier terms when a volume has a new home.
@@ -316,6 +305,25 @@ impl VolumeCopies {
 /// Whether an entry is still needed. The entry of a promoted copy is retained for its age.
 fn still_counts(copy: &VolumeCopy, home: &VolumeHome) -> bool {
     copy.term >= home.term || home.node == Some(copy.node)
+}
+
+impl Row for VolumeCopy {
+    type Key = (String, NodeId);
+    const SINCE: u32 = 4;
+    const CAPACITY: usize = 16_384;
+    const PER_MESSAGE: usize = MAX_COPIES_PER_MESSAGE;
+
+    fn key(&self) -> Self::Key {
+        (self.volume.clone(), self.node)
+    }
+
+    fn join(&self, other: &Self) -> Self {
+        Self::clone(if other.replaces(self) { other } else { self })
+    }
+
+    fn message(rows: Vec<Self>) -> JobMessage {
+        JobMessage::VolumeCopies(rows)
+    }
 }
 
 #[cfg(test)]

@@ -1,12 +1,15 @@
 //! The table of the homes of named volumes. The first task that uses a volume makes its node the volume's home. Every
 //! node stores the whole table, so a home is remembered while it is unreachable and across restarts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_wire::jobs::JobMessage;
+use starling_wire::volumes::MAX_HOMES;
 use starling_wire::volumes::MAX_NAME;
-use starling_wire::{JobSpec, NodeId, StaticHash, Time, VolumeCopy, VolumeHome, codec};
+use starling_wire::{JobSpec, NodeId, StaticHash, Time, VolumeCopy, VolumeHome};
 
+use crate::table::{Row, Table};
 use crate::volume_copies::VolumeCopies;
 use crate::volume_data::{Fault, LocalVolume, LocalVolumes};
 use crate::volume_groups::{Group, groups};
@@ -25,14 +28,12 @@ const MAX_REFUSAL: usize = 1_024;
 /// The table of homes, and the local state of volumes.
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
-    homes: BTreeMap<String, VolumeHome>,
+    pub(crate) homes: Table<VolumeHome>,
     /// Homes that workers have reported without a proof. They keep tasks from starting with an empty volume, but replace
     /// no home, and are neither stored nor forwarded.
     unconfirmed: BTreeMap<String, VolumeHome>,
     /// Volumes that a local task has recently created, and when.
     made: BTreeMap<String, Time>,
-    /// Peers with which the table is to be compared, once it is known whether they understand that.
-    pub(crate) uncompared: BTreeSet<NodeId>,
     /// Volumes of this node that no task may use for now, and until when.
     reserved: BTreeMap<String, Time>,
     /// Why homes refused tasks, and when.
@@ -46,7 +47,7 @@ pub(crate) struct Volumes {
 impl Volumes {
     pub(crate) fn restore(&mut self, homes: Vec<VolumeHome>) {
         for home in homes {
-            self.homes.insert(home.volume.clone(), home);
+            self.homes.merge(&home);
         }
     }
 
@@ -228,8 +229,7 @@ impl Volumes {
 
     /// A checksum of the table.
     pub(crate) fn sum(&self) -> StaticHash {
-        let all: Vec<_> = self.iter().collect();
-        StaticHash::of(&codec::encode(&all))
+        StaticHash::of(&self.homes.encoded())
     }
 
     /// Makes `node` the home of a volume that has none. Returns the new entry.
@@ -318,13 +318,9 @@ impl Volumes {
 
     /// Merges an entry into the table of homes. Returns whether the table changed.
     pub(crate) fn learn(&mut self, home: &VolumeHome) -> bool {
-        let known = self.homes.get(&home.volume);
-        let is_sane = (1..=MAX_NAME).contains(&home.volume.len())
-            && home.host.len() <= MAX_NAME
-            && (known.is_some() || self.homes.len() < MAX_VOLUMES);
-        let news = is_sane && known.is_none_or(|known| home.replaces(known));
+        let is_sane = (1..=MAX_NAME).contains(&home.volume.len()) && home.host.len() <= MAX_NAME;
+        let news = is_sane && self.homes.merge(home);
         if news {
-            self.homes.insert(home.volume.clone(), home.clone());
             self.unconfirmed.remove(&home.volume);
             self.copies.follow(home);
         }
@@ -336,6 +332,25 @@ impl Volumes {
         let elsewhere = home.node.is_some_and(|node| node != me);
         let made = self.made.remove(&home.volume).filter(|_| elsewhere);
         made.is_some_and(|at| now.since(at) < RACE_WINDOW)
+    }
+}
+
+impl Row for VolumeHome {
+    type Key = String;
+    const SINCE: u32 = 2;
+    const CAPACITY: usize = MAX_VOLUMES;
+    const PER_MESSAGE: usize = MAX_HOMES;
+
+    fn key(&self) -> Self::Key {
+        self.volume.clone()
+    }
+
+    fn join(&self, other: &Self) -> Self {
+        Self::clone(if other.replaces(self) { other } else { self })
+    }
+
+    fn message(rows: Vec<Self>) -> JobMessage {
+        JobMessage::Volumes(rows)
     }
 }
 

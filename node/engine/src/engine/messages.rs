@@ -9,6 +9,7 @@ use starling_wire::sharing::{Preemptible, SharingMessage};
 use starling_wire::{Message, NodeId, Time, decode_frame};
 
 use super::Engine;
+use super::tables::Kind;
 use crate::demand::{demand_from, from_wire};
 use crate::effect::Effects;
 use crate::scout;
@@ -198,7 +199,9 @@ impl Engine {
             SharingMessage::Usage(entry, report) => self.on_usage(from, (entry, report), now, fx),
             SharingMessage::Projects(entries) => self.merge_projects(from, &entries, now, fx),
             SharingMessage::ProjectsSum(sum, is_reply) => {
-                self.on_projects_sum(from, (sum, is_reply), now, fx)
+                if sum != self.projects.sum() {
+                    self.on_difference(Kind::Projects, from, !is_reply, now, fx);
+                }
             }
             SharingMessage::Probe(..)
             | SharingMessage::Bid { .. }

@@ -1,11 +1,8 @@
-//! Replication of the project table, and this node's work as a ledger. Changes are pushed to linked peers, and two nodes
-//! compare checksums when they connect.
+//! Changes of the project table, and this node's work as a ledger.
 
-use rand::RngExt;
-use rand::seq::IteratorRandom;
 use starling_gossip::{Member, MemberState};
 use starling_placement::Amounts;
-use starling_wire::sharing::{ProjectEntry, SharingMessage, UsageReport};
+use starling_wire::sharing::{ProjectEntry, UsageReport};
 use starling_wire::{NodeId, Time};
 
 use super::Engine;
@@ -13,12 +10,7 @@ use crate::effect::{CommandError, Effects, Reply};
 use crate::ledger::WARM_UP;
 use crate::projects::ProjectStatus;
 use crate::saved;
-use crate::versions::knows_v8;
-
-/// Maximum number of entries in one message.
-const MAX_ENTRIES: usize = 32;
-/// The share of periodic comparisons that a metered node makes. Other nodes never choose it for theirs.
-const METERED_COMPARISONS: f64 = 0.05;
+use crate::table::Row;
 
 impl Engine {
     /// The projects that have settings, or unfinished jobs for which this node acts.
@@ -80,7 +72,7 @@ impl Engine {
         fx: &mut Effects,
     ) {
         let (mut changed, mut newer) = (Vec::new(), Vec::new());
-        for news in entries.iter().take(MAX_ENTRIES) {
+        for news in entries.iter().take(ProjectEntry::PER_MESSAGE) {
             changed.extend(self.projects.merge(news, now).cloned());
             newer.extend(
                 self.projects
@@ -90,85 +82,14 @@ impl Engine {
             );
         }
         if from != self.gossip.me() {
-            self.send_projects(&newer, &[from], now, fx);
+            self.send_rows(&newer, from, now, fx);
         }
         if !changed.is_empty() {
             let stored = changed.iter().filter(|entry| entry.version > 0);
             fx.saves.extend(stored.map(saved::save_project));
-            let peers: Vec<NodeId> = self.sharing_peers().filter(|peer| *peer != from).collect();
-            self.send_projects(&changed, &peers, now, fx);
+            // An owner sends an appointment only to the ledger, so every change is forwarded.
+            self.push_rows(&changed, None, now, fx);
             self.owner.on_projects_changed();
-        }
-    }
-
-    /// The linked peers that have a project table.
-    fn sharing_peers(&self) -> impl Iterator<Item = NodeId> {
-        let members = self.gossip.members();
-        let peers = members.filter(|it| {
-            it.linked && it.node != self.gossip.me() && it.fixed.is_some_and(knows_v8)
-        });
-        peers.map(|member| member.node)
-    }
-
-    fn send_projects(
-        &mut self,
-        entries: &[ProjectEntry],
-        peers: &[NodeId],
-        now: Time,
-        fx: &mut Effects,
-    ) {
-        let (_, _, mut ctx) = self.split(now, fx);
-        for chunk in entries.chunks(MAX_ENTRIES) {
-            for peer in peers {
-                ctx.send(*peer, SharingMessage::Projects(chunk.to_vec()).into());
-            }
-        }
-    }
-
-    /// Sends the table's checksum to new peers, or else to a random one, if that is due.
-    pub(super) fn compare_projects(&mut self, now: Time, fx: &mut Effects) {
-        if self.projects.next_deadline().is_none_or(|at| at > now) {
-            return;
-        }
-        let new = self.projects.begin_comparison(&self.gossip, now);
-        let mut peers: Vec<NodeId> = self.sharing_peers().collect();
-        if new.is_empty() {
-            if !self.gossip.is_metered(&self.gossip.me()) {
-                peers.retain(|peer| !self.gossip.is_metered(peer));
-            } else if !self.rng.random_bool(METERED_COMPARISONS) {
-                return;
-            }
-            peers = peers
-                .into_iter()
-                .choose(&mut self.rng)
-                .into_iter()
-                .collect();
-        } else {
-            peers.retain(|peer| new.contains(peer));
-        }
-        let sum = self.projects.sum();
-        let (_, _, mut ctx) = self.split(now, fx);
-        for peer in peers {
-            ctx.send(peer, SharingMessage::ProjectsSum(sum, false).into());
-        }
-    }
-
-    pub(super) fn on_projects_sum(
-        &mut self,
-        from: NodeId,
-        (sum, is_reply): (u64, bool),
-        now: Time,
-        fx: &mut Effects,
-    ) {
-        let own = self.projects.sum();
-        if sum == own {
-            return;
-        }
-        let all: Vec<ProjectEntry> = self.projects.iter().cloned().collect();
-        self.send_projects(&all, &[from], now, fx);
-        if !is_reply {
-            let (_, _, mut ctx) = self.split(now, fx);
-            ctx.send(from, SharingMessage::ProjectsSum(own, true).into());
         }
     }
 

@@ -1,76 +1,48 @@
-//! Removing nodes that will not return. Every node stores the table of removals. Changes are pushed to linked peers, and
-//! two nodes compare checksums when they connect. A removal never affects a node that is alive, and is cancelled when
-//! its node returns.
+//! Removing nodes that will not return. A removal never affects a node that is alive, and is cancelled when its node
+//! returns.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rand::seq::IteratorRandom;
 use starling_wire::jobs::JobMessage;
 use starling_wire::removals::{Removal, RemovalMessage};
-use starling_wire::{NodeId, SpecError, Time, codec};
+use starling_wire::{NodeId, SpecError, Time};
 
 use super::Engine;
+use super::tables::Kind;
 use crate::effect::{CommandError, Effects, Reply};
 use crate::projects::checksum;
 use crate::saved;
-use crate::versions::knows_v9;
+use crate::table::{Row, Table};
 
 /// Maximum number of entries. They fit into one frame, and the oldest is dropped first.
 const MAX_REMOVALS: usize = 256;
-/// Interval at which a table that is not empty is compared with that of a random peer.
-const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
-/// Delay before the table is compared with that of a new peer, whose version must be known first.
-const LINK_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Removals {
-    entries: BTreeMap<NodeId, Removal>,
-    /// New peers with which the table has not been compared.
-    uncompared: BTreeSet<NodeId>,
-    next_comparison: Option<Time>,
+    pub(super) entries: Table<Removal>,
 }
 
 impl Removals {
-    pub(super) const fn next_deadline(&self) -> Option<Time> {
-        self.next_comparison
-    }
-
-    pub(super) fn on_link_up(&mut self, peer: NodeId, now: Time) {
-        if let Some(next) = &mut self.next_comparison {
-            *next = (now + LINK_DELAY).min(*next);
-            self.uncompared.insert(peer);
-        }
-    }
-
     /// Merges an entry. Returns whether that changes the table.
-    fn merge(&mut self, news: Removal, now: Time) -> bool {
-        if self.entries.get(&news.node) >= Some(&news) {
-            return false;
-        }
-        self.next_comparison.get_or_insert(now + COMPARE_INTERVAL);
-        self.entries.insert(news.node, news);
+    fn merge(&mut self, news: Removal) -> bool {
+        let has_changed = self.entries.merge(&news);
         if self.entries.len() > MAX_REMOVALS
             && let Some(oldest) = self.entries.values().min().copied()
         {
             self.entries.remove(&oldest.node);
         }
-        self.entries.contains_key(&news.node)
+        has_changed && self.entries.contains_key(&news.node)
     }
 
-    fn all(&self) -> Vec<Removal> {
-        self.entries.values().copied().collect()
-    }
-
-    fn sum(&self) -> u64 {
-        checksum(&codec::encode(&self.all()))
+    pub(super) fn sum(&self) -> u64 {
+        checksum(&self.entries.encoded())
     }
 }
 
 impl Engine {
     pub(super) fn restore_removals(&mut self, entries: Vec<Removal>, now: Time, fx: &mut Effects) {
         for entry in entries {
-            if self.removals.merge(entry, now) && entry.is_removed {
+            if self.removals.merge(entry) && entry.is_removed {
                 self.gossip.restore_removed([entry.node]);
                 let (owner, _, ctx) = self.split(now, fx);
                 owner.note_gone(entry.node, true, &ctx);
@@ -141,14 +113,13 @@ impl Engine {
     ) {
         entries.truncate(MAX_REMOVALS);
         let before: Vec<NodeId> = self.removals.entries.keys().copied().collect();
-        entries.retain(|entry| self.removals.merge(*entry, now));
+        entries.retain(|entry| self.removals.merge(*entry));
         if entries.is_empty() {
             return;
         }
-        fx.saves.push(saved::save_removals(&self.removals.all()));
-        for peer in self.gossip_targets(from, knows_v9) {
-            self.send_removals(peer, RemovalMessage::Entries(entries.clone()), now, fx);
-        }
+        fx.saves
+            .push(saved::save_removals(&self.removals.entries.rows()));
+        self.push_rows(&entries, from, now, fx);
         for node in before {
             if !self
                 .removals
@@ -182,27 +153,6 @@ impl Engine {
         owner.note_gone(node, true, &ctx);
     }
 
-    /// Sends the table's checksum to new peers, or else to a random one, if that is due.
-    pub(super) fn compare_removals(&mut self, now: Time, fx: &mut Effects) {
-        if self.removals.next_comparison.is_none_or(|at| at > now) {
-            return;
-        }
-        self.removals.next_comparison = Some(now + COMPARE_INTERVAL);
-        let new = std::mem::take(&mut self.removals.uncompared);
-        let mut peers = self.gossip_targets(None, knows_v9);
-        if new.is_empty() {
-            let gossip = &self.gossip;
-            peers.retain(|peer| !gossip.is_metered(peer) && !gossip.is_metered(&gossip.me()));
-            peers = Vec::from_iter(peers.into_iter().choose(&mut self.rng));
-        } else {
-            peers.retain(|peer| new.contains(peer));
-        }
-        let sum = self.removals.sum();
-        for peer in peers {
-            self.send_removals(peer, RemovalMessage::Sum(sum, false), now, fx);
-        }
-    }
-
     pub(super) fn removal_message(
         &mut self,
         from: NodeId,
@@ -214,22 +164,28 @@ impl Engine {
             RemovalMessage::Entries(entries) => self.merge_removals(Some(from), entries, now, fx),
             RemovalMessage::Sum(sum, _) if sum == self.removals.sum() => {}
             RemovalMessage::Sum(_, is_reply) => {
-                self.send_removals(from, RemovalMessage::Entries(self.removals.all()), now, fx);
-                if !is_reply {
-                    self.send_removals(
-                        from,
-                        RemovalMessage::Sum(self.removals.sum(), true),
-                        now,
-                        fx,
-                    );
-                }
+                self.on_difference(Kind::Removals, from, !is_reply, now, fx)
             }
         }
     }
+}
 
-    fn send_removals(&mut self, to: NodeId, message: RemovalMessage, now: Time, fx: &mut Effects) {
-        let (_, _, mut ctx) = self.split(now, fx);
-        ctx.send(to, JobMessage::Removals(message));
+impl Row for Removal {
+    type Key = NodeId;
+    const SINCE: u32 = 9;
+    const CAPACITY: usize = MAX_REMOVALS + 1;
+    const PER_MESSAGE: usize = MAX_REMOVALS;
+
+    fn key(&self) -> Self::Key {
+        self.node
+    }
+
+    fn join(&self, other: &Self) -> Self {
+        *self.max(other)
+    }
+
+    fn message(rows: Vec<Self>) -> JobMessage {
+        JobMessage::Removals(RemovalMessage::Entries(rows))
     }
 }
 
@@ -251,14 +207,10 @@ mod tests {
         });
         let (mut one, mut other) = (Removals::default(), Removals::default());
         for (first, last) in entries.clone().zip(entries.clone().rev()) {
-            one.merge(first, Time::ZERO);
-            other.merge(last, Time::ZERO);
+            one.merge(first);
+            other.merge(last);
         }
         assert_eq!((one.entries.len(), one.sum()), (MAX_REMOVALS, other.sum()));
-        assert!(
-            entries
-                .into_iter()
-                .all(|entry| !one.merge(entry, Time::ZERO))
-        );
+        assert!(entries.into_iter().all(|entry| !one.merge(entry)));
     }
 }

@@ -3,7 +3,7 @@
 //! The signer pushes a new entry to its linked peers. Two nodes also compare checksums when they connect, and at an
 //! interval. A peer that is not a member may only present entries, and its link is closed unless they admit it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,19 +14,15 @@ use starling_wire::trust::{Action, EntryHash, InviteProof, SignedEntry, TrustMes
 use starling_wire::{Message, NodeId, Time, encode_frame};
 
 use super::Engine;
+use super::tables::Kind;
 use crate::effect::{Effect, Effects};
 use crate::saved::{self, Saved, SavedError};
 use crate::trust::{Log, Mode, Roster, TrustCommand, TrustError, reinstates};
-use crate::versions::knows_v10;
 
-/// Interval at which the log is compared with that of a random peer.
-const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
-/// Delay before the log is compared with that of a new peer whose version is not known yet.
-const LINK_DELAY: Duration = Duration::from_millis(500);
 /// Time in which a peer that is not a member must present its admission.
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of links to peers that are not members, and of new peers that wait for a comparison.
-const MAX_WAITING: usize = 64;
+/// Maximum number of links to peers that are not members.
+const MAX_STRANGERS: usize = 64;
 /// Maximum size of the entries in one message, in bytes.
 const MAX_BATCH: usize = 48 * 1024;
 /// Number of peers to which entries from another node are forwarded, unless the entries end a permission.
@@ -39,22 +35,17 @@ pub(super) struct Trust {
     log: Log,
     /// Linked peers that are not members, and when their links are closed.
     strangers: BTreeMap<NodeId, Time>,
-    /// New peers with which the log has not been compared.
-    uncompared: BTreeSet<NodeId>,
-    next_comparison: Option<Time>,
     /// The peer that was last found to have another log.
     dissenter: Option<NodeId>,
 }
 
 impl Trust {
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        let strangers = self.strangers.values().copied();
-        strangers.chain(self.next_comparison).min()
+        self.strangers.values().copied().min()
     }
 
     pub(super) fn on_link_down(&mut self, peer: &NodeId) {
         self.strangers.remove(peer);
-        self.uncompared.remove(peer);
     }
 
     fn request(&self, start: u32, is_final: bool) -> TrustMessage {
@@ -107,7 +98,6 @@ impl Engine {
     ) -> Result<(), SavedError> {
         self.trust.log = saved.trust_log(self.gossip.signer())?;
         if !self.trust.log.is_empty() {
-            self.trust.next_comparison = Some(now + COMPARE_INTERVAL);
             let roster = Arc::clone(self.trust.log.roster());
             self.with_gossip(now, fx, |g, out| g.set_roster(now, roster, out));
         }
@@ -201,8 +191,6 @@ impl Engine {
         let new = log.entries().enumerate().skip(stored);
         let new = new.map(|(at, entry)| saved::trust::save_entry(at, &entry.signed));
         fx.saves.extend(new);
-        let next = &mut self.trust.next_comparison;
-        next.get_or_insert(now + COMPARE_INTERVAL);
         self.spread_entries(stored, from, fx);
         self.apply_roster(now, fx);
     }
@@ -210,7 +198,7 @@ impl Engine {
     fn spread_entries(&mut self, stored: usize, from: Option<NodeId>, fx: &mut Effects) {
         let (log, before) = (&self.trust.log, self.gossip.roster());
         let roster = log.roster();
-        let mut peers = self.gossip_targets(None, knows_v10);
+        let mut peers = self.gossip_targets(None, Kind::Log.since());
         // A node that stops its tasks when it is expelled leaves no duplicates behind.
         for peer in &peers {
             let expulsion = roster.expelled().get(peer);
@@ -280,7 +268,7 @@ impl Engine {
     pub(super) fn admit_link(&mut self, peer: NodeId, now: Time, fx: &mut Effects) -> bool {
         let (trust, roster) = (&mut self.trust, self.gossip.roster());
         if !roster.is_member(&peer) {
-            if roster.is_expelled(&peer) || trust.strangers.len() >= MAX_WAITING {
+            if roster.is_expelled(&peer) || trust.strangers.len() >= MAX_STRANGERS {
                 fx.now.push(Effect::HangUp(peer));
             } else {
                 trust
@@ -292,17 +280,13 @@ impl Engine {
             return false;
         }
         if roster.mode() == Mode::Locked {
+            // The peer sends no record until it has this node's admission.
             send(peer, TrustMessage::Sum(trust.log.sum()), fx);
-        } else if let Some(next) = &mut trust.next_comparison
-            && trust.uncompared.len() < MAX_WAITING
-        {
-            *next = (now + LINK_DELAY).min(*next);
-            trust.uncompared.insert(peer);
         }
         true
     }
 
-    /// Closes the links of strangers and compares checksums, if that is due.
+    /// Closes the links of strangers that have presented no admission in time.
     pub(super) fn maintain_trust(&mut self, now: Time, fx: &mut Effects) {
         self.trust.strangers.retain(|peer, deadline| {
             if *deadline <= now {
@@ -310,22 +294,6 @@ impl Engine {
             }
             *deadline > now
         });
-        if self.trust.next_comparison.is_none_or(|at| at > now) {
-            return;
-        }
-        self.trust.next_comparison = Some(now + COMPARE_INTERVAL);
-        let new = std::mem::take(&mut self.trust.uncompared);
-        let mut peers = self.gossip_targets(None, knows_v10);
-        if new.is_empty() {
-            let gossip = &self.gossip;
-            peers.retain(|peer| !gossip.is_metered(peer) && !gossip.is_metered(&gossip.me()));
-            peers = Vec::from_iter(peers.into_iter().choose(&mut self.rng));
-        } else {
-            peers.retain(|peer| new.contains(peer));
-        }
-        for peer in peers {
-            send(peer, TrustMessage::Sum(self.trust.log.sum()), fx);
-        }
     }
 
     pub(super) fn trust_message(

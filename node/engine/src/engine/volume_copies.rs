@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use starling_placement::Resources;
 use starling_placement::select::Purpose;
-use starling_wire::jobs::JobMessage;
-use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
 use starling_wire::{NodeId, StaticHash, Time, VolumeCopy, VolumePart};
 
 use super::Engine;
@@ -17,7 +15,6 @@ use crate::effect::{CommandError, Effect, Effects, EventKind, Inside, Reply, Vol
 use crate::host::VolumeUsers;
 use crate::input::VolumeCheck;
 use crate::saved;
-use crate::versions::knows_v4;
 use crate::volume_copies::Sending;
 use crate::volume_data::LocalVolume;
 use crate::volume_groups::Group;
@@ -375,28 +372,6 @@ impl Engine {
         (!has_target).then(|| none.to_owned()).or(error)
     }
 
-    /// Compares a peer's checksum of the table of copies with the local one, and sends the table if they differ.
-    pub(super) fn on_copies_sum(
-        &mut self,
-        from: NodeId,
-        sum: StaticHash,
-        now: Time,
-        fx: &mut Effects,
-    ) {
-        let mine = self.volumes.copies.sum();
-        if sum == mine {
-            return;
-        }
-        let all: Vec<VolumeCopy> = self.volumes.copies.iter().cloned().collect();
-        let (_, _, mut ctx) = self.split(now, fx);
-        if all.is_empty() {
-            return ctx.send(from, JobMessage::VolumeCopiesSum(mine));
-        }
-        for chunk in all.chunks(MAX_COPIES_PER_MESSAGE) {
-            ctx.send(from, JobMessage::VolumeCopies(chunk.to_vec()));
-        }
-    }
-
     /// Merges entries into the table of copies, then saves and forwards those that are new.
     pub(super) fn learn_copies(
         &mut self,
@@ -420,13 +395,7 @@ impl Engine {
         fx.saves.extend(news.iter().map(saved::save_copy));
         self.volumes.copies.keep_older(&replaced, &mut fx.saves);
         self.schedule_maintenance(now);
-        let peers = self.gossip_targets(from, knows_v4);
-        let (_, _, mut ctx) = self.split(now, fx);
-        for peer in peers {
-            for chunk in news.chunks(MAX_COPIES_PER_MESSAGE) {
-                ctx.send(peer, JobMessage::VolumeCopies(chunk.to_vec()));
-            }
-        }
+        self.push_rows(&news, from, now, fx);
     }
 }
 

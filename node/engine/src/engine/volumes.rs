@@ -1,29 +1,23 @@
-//! Replication of the table of volume homes. Changes are pushed to linked peers, and two nodes compare checksums when
-//! they connect.
+//! The maintenance of volumes, and changes of their homes.
 
 use std::time::Duration;
 
-use rand::RngExt;
-use starling_gossip::MemberState;
 use starling_wire::jobs::JobMessage;
 use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
 use starling_wire::volumes::MAX_HOMES;
-use starling_wire::{JobId, NodeId, NodeStatic, TaskId, Time, VolumeCopy, VolumeHome};
+use starling_wire::{JobId, NodeId, TaskId, Time, VolumeCopy, VolumeHome};
 
 use super::Engine;
+use super::tables::Kind;
 use crate::effect::{CommandError, Effect, Effects, Event, EventKind, Reply};
 use crate::host::VolumeUsers;
 use crate::input::VolumeEvent;
 use crate::saved;
-use crate::versions::{knows_v2, knows_v4};
-use crate::volume_copies::VolumeCopies;
 
 /// Interval of volume maintenance while there is work to do.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before a failed operation is retried.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Interval at which the tables are compared with those of a random peer.
-const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An event about a volume. It is logged as a warning, because each of them concerns the safety of data.
 pub(super) fn report(kind: EventKind, node: NodeId, detail: String) -> Effect {
@@ -93,7 +87,6 @@ impl Engine {
         let has_copies = !groups.is_empty() || !self.volumes.copies.is_empty();
         if has_copies {
             self.replace_homes(now, fx);
-            self.compare_with_a_peer(now);
         }
         let me = self.gossip.me();
         self.volumes.copies.expire(me, now, &mut fx.saves);
@@ -115,21 +108,6 @@ impl Engine {
                 let (_, host, mut ctx) = self.split(now, fx);
                 host.follow_volume(user.task, &home, &mut ctx);
             }
-        }
-    }
-
-    /// News may have reached only some nodes if its sender is gone, so tables are compared periodically.
-    fn compare_with_a_peer(&mut self, now: Time) {
-        let compared = &mut self.volumes.copies.compared;
-        if compared.is_some_and(|at| now.since(at) < COMPARE_INTERVAL) {
-            return;
-        }
-        *compared = Some(now);
-        let others = self.gossip.members().filter(|member| member.linked);
-        let others: Vec<NodeId> = others.map(|member| member.node).collect();
-        if !others.is_empty() {
-            let at = self.rng.random_range(0..others.len());
-            self.volumes.uncompared.insert(others[at]);
         }
     }
 
@@ -161,12 +139,18 @@ impl Engine {
         match message {
             JobMessage::Volumes(homes) => self.on_volumes(from, homes, now, fx),
             JobMessage::VolumesSum(sum) if sum == self.volumes.sum() => {}
-            JobMessage::VolumesSum(_) => self.on_volumes_differ(from, now, fx),
+            // These checksums do not mark replies, so only a node with an empty table sends one back.
+            JobMessage::VolumesSum(_) => {
+                self.on_difference(Kind::Homes, from, self.volumes.is_empty(), now, fx)
+            }
             JobMessage::VolumeCopies(mut copies) => {
                 copies.truncate(MAX_COPIES_PER_MESSAGE);
                 self.learn_copies(copies, Some(from), now, fx);
             }
-            JobMessage::VolumeCopiesSum(sum) => self.on_copies_sum(from, sum, now, fx),
+            JobMessage::VolumeCopiesSum(sum) if sum == self.volumes.copies.sum() => {}
+            JobMessage::VolumeCopiesSum(_) => {
+                self.on_difference(Kind::Copies, from, self.volumes.copies.is_empty(), now, fx)
+            }
             JobMessage::TakeVolume { volume, term } => {
                 self.take_volume(from, (&volume, term), now, fx);
             }
@@ -276,43 +260,6 @@ impl Engine {
         self.spread_volumes(homes, Some(from), now, fx);
     }
 
-    /// Sends the table to a peer whose checksum differs. A node with an empty table requests the peer's instead.
-    pub(super) fn on_volumes_differ(&mut self, from: NodeId, now: Time, fx: &mut Effects) {
-        if self.volumes.is_empty() {
-            let sum = self.volumes.sum();
-            let (_, _, mut ctx) = self.split(now, fx);
-            return ctx.send(from, JobMessage::VolumesSum(sum));
-        }
-        let all: Vec<_> = self.volumes.iter().cloned().collect();
-        self.send_homes(&all, &[from], now, fx);
-    }
-
-    /// Sends the tables' checksums to newly linked peers, if this node knows any volumes.
-    pub(super) fn compare_volumes(&mut self, now: Time, fx: &mut Effects) {
-        let peers = std::mem::take(&mut self.volumes.uncompared);
-        let sum = self.volumes.sum();
-        for peer in peers {
-            let member = self.gossip.member(&peer).filter(|member| member.linked);
-            match member.map(|member| member.fixed) {
-                Some(Some(fixed)) if knows_v2(fixed) => {
-                    let copies = Some(&self.volumes.copies);
-                    let copies = copies.filter(|copies| !copies.is_empty() && knows_v4(fixed));
-                    let copies = copies.map(VolumeCopies::sum);
-                    let (_, _, mut ctx) = self.split(now, fx);
-                    ctx.send(peer, JobMessage::VolumesSum(sum));
-                    if let Some(sum) = copies {
-                        ctx.send(peer, JobMessage::VolumeCopiesSum(sum));
-                    }
-                }
-                // Its static record has not arrived yet.
-                Some(None) => {
-                    self.volumes.uncompared.insert(peer);
-                }
-                _ => {}
-            }
-        }
-    }
-
     /// Saves and forwards new homes. In a fully linked cluster only the originating node sends them.
     pub(super) fn spread_volumes(
         &mut self,
@@ -330,38 +277,6 @@ impl Engine {
         self.follow_homes(&news, now, fx);
         let (owner, _, mut ctx) = self.split(now, fx);
         owner.on_volume_news(&news, &mut ctx);
-        let peers = self.gossip_targets(from, knows_v2);
-        self.send_homes(&news, &peers, now, fx);
-    }
-
-    /// The peers to which an entry received `from` a node is forwarded. None in a fully linked cluster, where the
-    /// sender reaches all of them.
-    pub(super) fn gossip_targets(
-        &self,
-        from: Option<NodeId>,
-        knows: fn(&NodeStatic) -> bool,
-    ) -> Vec<NodeId> {
-        let me = self.gossip.me();
-        let members = self.gossip.members();
-        let others = members.filter(|member| member.node != me && Some(member.node) != from);
-        let others: Vec<_> = others
-            .filter(|member| member.state != MemberState::Left)
-            .collect();
-        if from.is_some() && others.iter().all(|member| member.linked) {
-            return Vec::new();
-        }
-        let peers = others
-            .iter()
-            .filter(|member| member.linked && member.fixed.is_some_and(knows));
-        peers.map(|member| member.node).collect()
-    }
-
-    fn send_homes(&mut self, homes: &[VolumeHome], peers: &[NodeId], now: Time, fx: &mut Effects) {
-        let (_, _, mut ctx) = self.split(now, fx);
-        for peer in peers {
-            for chunk in homes.chunks(MAX_HOMES) {
-                ctx.send(*peer, JobMessage::Volumes(chunk.to_vec()));
-            }
-        }
+        self.push_rows(&news, from, now, fx);
     }
 }

@@ -1,0 +1,195 @@
+//! Replication of all tables. A change is pushed to the linked peers. It may miss some, so a node also sends its
+//! checksums to each new peer and regularly to a random one, which answers a different checksum with its rows.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rand::seq::IteratorRandom;
+use starling_gossip::MemberState;
+use starling_wire::jobs::JobMessage;
+use starling_wire::removals::{Removal, RemovalMessage};
+use starling_wire::sharing::{ProjectEntry, SharingMessage};
+use starling_wire::trust::TrustMessage;
+use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
+
+use super::Engine;
+use crate::effect::Effects;
+use crate::table::Row;
+
+/// Interval at which the tables are compared with those of a random peer.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
+/// Only one comparison in this many may use a metered link.
+const METERED_ROUNDS: u32 = 60;
+
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    Homes,
+    Copies,
+    Projects,
+    Removals,
+    /// The membership log. Its entries depend on each other, so `trust` sends them.
+    Log,
+}
+
+impl Kind {
+    const ALL: [Self; 5] = [
+        Self::Log,
+        Self::Homes,
+        Self::Copies,
+        Self::Projects,
+        Self::Removals,
+    ];
+
+    pub(super) const fn since(self) -> u32 {
+        match self {
+            Self::Homes => VolumeHome::SINCE,
+            Self::Copies => VolumeCopy::SINCE,
+            Self::Projects => ProjectEntry::SINCE,
+            Self::Removals => Removal::SINCE,
+            Self::Log => 10,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Comparisons {
+    /// Linked peers that get the checksums as soon as their version is known.
+    pub(super) new_peers: BTreeSet<NodeId>,
+    /// `None` while all tables are empty.
+    pub(super) next: Option<Time>,
+    rounds: u32,
+}
+
+impl Engine {
+    fn has_rows(&self, kind: Kind) -> bool {
+        !match kind {
+            Kind::Homes => self.volumes.is_empty(),
+            Kind::Copies => self.volumes.copies.is_empty(),
+            Kind::Projects => self.projects.entries.is_empty(),
+            Kind::Removals => self.removals.entries.is_empty(),
+            Kind::Log => self.trust_log().is_empty(),
+        }
+    }
+
+    fn checksum(&self, kind: Kind, is_reply: bool) -> JobMessage {
+        match kind {
+            Kind::Homes => JobMessage::VolumesSum(self.volumes.sum()),
+            Kind::Copies => JobMessage::VolumeCopiesSum(self.volumes.copies.sum()),
+            Kind::Projects => SharingMessage::ProjectsSum(self.projects.sum(), is_reply).into(),
+            Kind::Removals => {
+                JobMessage::Removals(RemovalMessage::Sum(self.removals.sum(), is_reply))
+            }
+            Kind::Log => JobMessage::Trust(Box::new(TrustMessage::Sum(self.trust_log().sum()))),
+        }
+    }
+
+    /// Sends the checksums that are due.
+    pub(super) fn compare_tables(&mut self, now: Time, fx: &mut Effects) {
+        if !Kind::ALL.iter().any(|kind| self.has_rows(*kind)) {
+            self.comparisons = Comparisons::default();
+            return;
+        }
+        let (gossip, state) = (&self.gossip, &mut self.comparisons);
+        let protocol = |peer: &NodeId| Some(gossip.member(peer)?.fixed?.protocol);
+        state.new_peers.retain(|peer| gossip.is_linked(peer));
+        let mut peers: Vec<NodeId> = state
+            .new_peers
+            .extract_if(.., |peer| protocol(peer).is_some())
+            .collect();
+        if *state.next.get_or_insert(now + COMPARE_INTERVAL) <= now {
+            (state.next, state.rounds) = (
+                Some(now + COMPARE_INTERVAL),
+                (state.rounds + 1) % METERED_ROUNDS,
+            );
+            self.projects.expire(now);
+            let is_free =
+                |peer: &NodeId| !gossip.is_metered(peer) && !gossip.is_metered(&gossip.me());
+            let linked = gossip
+                .members()
+                .filter(|it| it.linked && it.node != gossip.me())
+                .map(|it| it.node);
+            peers.extend(
+                linked
+                    .filter(|peer| state.rounds == 0 || is_free(peer))
+                    .choose(&mut self.rng),
+            );
+        }
+        for (peer, protocol) in peers
+            .iter()
+            .filter_map(|peer| Some((*peer, protocol(peer)?)))
+            .collect::<Vec<_>>()
+        {
+            for kind in Kind::ALL {
+                if kind.since() <= protocol && self.has_rows(kind) {
+                    let message = self.checksum(kind, false);
+                    self.split(now, fx).2.send(peer, message);
+                }
+            }
+        }
+    }
+
+    /// Sends a table to a peer whose checksum differs. With `asks`, the peer then sends its own.
+    pub(super) fn on_difference(
+        &mut self,
+        kind: Kind,
+        peer: NodeId,
+        asks: bool,
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        match kind {
+            Kind::Homes => self.send_rows(&self.volumes.homes.rows(), peer, now, fx),
+            Kind::Copies => self.send_rows(&self.volumes.copies.known.rows(), peer, now, fx),
+            Kind::Projects => self.send_rows(&self.projects.entries.rows(), peer, now, fx),
+            Kind::Removals => self.send_rows(&self.removals.entries.rows(), peer, now, fx),
+            Kind::Log => {}
+        }
+        if asks {
+            let message = self.checksum(kind, true);
+            self.split(now, fx).2.send(peer, message);
+        }
+    }
+
+    /// Pushes changed rows, which came `from` a peer or from this node.
+    pub(super) fn push_rows<R: Row>(
+        &mut self,
+        rows: &[R],
+        from: Option<NodeId>,
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        for peer in self.gossip_targets(from, R::SINCE) {
+            self.send_rows(rows, peer, now, fx);
+        }
+    }
+
+    pub(super) fn send_rows<R: Row>(
+        &mut self,
+        rows: &[R],
+        peer: NodeId,
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        for chunk in rows.chunks(R::PER_MESSAGE) {
+            self.split(now, fx).2.send(peer, R::message(chunk.to_vec()));
+        }
+    }
+
+    /// The peers to which an entry received `from` a node is forwarded. None in a fully linked cluster, where the
+    /// sender reaches all of them.
+    pub(super) fn gossip_targets(&self, from: Option<NodeId>, since: u32) -> Vec<NodeId> {
+        let me = self.gossip.me();
+        let members = self.gossip.members();
+        let others = members.filter(|member| member.node != me && Some(member.node) != from);
+        let others: Vec<_> = others
+            .filter(|member| member.state != MemberState::Left)
+            .collect();
+        if from.is_some() && others.iter().all(|member| member.linked) {
+            return Vec::new();
+        }
+        let peers = others
+            .iter()
+            .filter(|member| member.linked && member.fixed.is_some_and(|it| it.protocol >= since));
+        peers.map(|member| member.node).collect()
+    }
+}
