@@ -301,10 +301,13 @@ impl Host {
     /// of the view.
     fn steal(&mut self, load: NodeLoad, ctx: &mut Ctx<'_>) {
         let start = NodeId(ctx.rng.random());
+        // The tasks of an owner on the waitlist do not fit. It would decline, join again and get the next offer at once.
+        let is_listed = |node| self.scheduler.waitlist.iter().any(|it| it.owner == node);
         let needy = ctx
             .gossip
             .members_from(&start)
             .take(SAMPLE_SIZE)
+            .filter(|m| !is_listed(m.node))
             .find(|m| m.state == MemberState::Alive && m.node != ctx.me && m.load.waiting > 0)
             .map(|member| member.node);
         if let Some(owner) = needy {
