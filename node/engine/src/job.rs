@@ -170,6 +170,8 @@ pub struct Job {
     pub(crate) asks_hosts: bool,
     /// Whether a host refused its tasks because another job must run apart from it.
     pub(crate) is_repelled: bool,
+    /// Number of its claims in a row of which the host accepted nothing.
+    pub(crate) refusals: u32,
 }
 
 /// How long a job avoids a node that moved one of its tasks off to meet a slowdown limit.
@@ -220,6 +222,7 @@ impl Job {
             search: None,
             asks_hosts: false,
             is_repelled: false,
+            refusals: 0,
             durable: false,
             former: Vec::new(),
             refused_by: BTreeSet::new(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use starling_placement::select::is_free;
 use starling_placement::{Decision, Resources};
+use starling_units::Backoff;
 use starling_wire::jobs::{JobMessage, MAX_TASKS, Refusal};
 use starling_wire::{Epoch, JobId, Load, NodeId, TaskId};
 
@@ -22,6 +23,13 @@ use crate::saved;
 
 /// Delay after a refused claim. An immediate retry would use the same stale load.
 pub(in crate::owner) const REFUSAL_DELAY: Duration = Duration::from_millis(5);
+
+/// The delay doubles after this many refusals in a row. Races between owners cause fewer.
+const REFUSALS_PER_DOUBLING: u32 = 8;
+
+fn refusal_delay(job: &Job) -> Duration {
+    Backoff::new(REFUSAL_DELAY, Duration::from_secs(1)).nth(job.refusals / REFUSALS_PER_DOUBLING)
+}
 
 /// A host's answer to a claim.
 pub(in crate::owner) struct Claimed {
@@ -256,10 +264,17 @@ impl Owner {
         if refused.is_empty() {
             self.placer().release_unneeded_holds(id, ctx);
         }
+        let (is_refused, mut pause) = (accepted.is_empty(), REFUSAL_DELAY);
         for (index, epoch) in accepted.into_iter().take(MAX_TASKS) {
             self.accepted(from, TaskId { job: id, index }, epoch, ctx);
         }
         if let Some(job) = self.jobs.get_mut(&id) {
+            job.refusals = if is_refused {
+                job.refusals.saturating_add(1)
+            } else {
+                0
+            };
+            pause = refusal_delay(job);
             job.asks_hosts |= refused.iter().any(|(.., why)| *why == Refusal::Slowed);
             job.is_repelled |= refused.iter().any(|(.., why)| *why == Refusal::Constraint);
         }
@@ -276,7 +291,7 @@ impl Owner {
             if matches!(refusal, Refusal::Full | Refusal::Changed) && ctx.config.policy.bounce {
                 rejected.push(index);
             } else {
-                self.reschedule(task, REFUSAL_DELAY, ctx);
+                self.reschedule(task, pause, ctx);
             }
         }
         if !rejected.is_empty() {
@@ -371,7 +386,11 @@ impl Owner {
         // Tasks under a limit are queued later, and without a pause their new round could choose `from` again.
         let is_limited = self.replica_limit(job).is_some() || !job.spec.batch.is_default();
         let next = !places.is_empty() && !job.is_host_bound() && !is_limited;
-        let pause = if next { Duration::ZERO } else { REFUSAL_DELAY };
+        let pause = if next {
+            Duration::ZERO
+        } else {
+            refusal_delay(job)
+        };
         for index in tasks {
             let task = TaskId {
                 job: id,
