@@ -381,3 +381,15 @@ fn a_former_owner_directs_hosts_to_the_new_owners() {
 fn a_raised_minimum_does_not_exceed_the_quota() {
     run(1_822, FaultProfile::Targets);
 }
+
+/// An owner that was added during a partition kept the failure of a job that the other side had retried.
+#[test]
+fn an_owner_of_the_other_side_learns_of_a_retry() {
+    run(319, FaultProfile::Locked);
+}
+
+/// The owners of a finished job followed the later term of a destroyed one, and none announced the result.
+#[test]
+fn a_finished_job_is_taken_over_to_announce_it() {
+    run(910_001, FaultProfile::Lethal);
+}

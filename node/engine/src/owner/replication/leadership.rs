@@ -122,7 +122,7 @@ impl Owner {
         let job = self.jobs.get(&id)?;
         let (actor, declined) = (job.actor, job.refused_by.clone());
         if actor == ctx.me
-            || job.state.is_over()
+            || !needs_actor(job)
             || !(declined.contains(&actor) || self.is_gone(actor, ctx))
         {
             return None;
@@ -532,7 +532,7 @@ impl Owner {
         let held: Vec<JobId> = self
             .jobs
             .values()
-            .filter(|job| job.actor != ctx.me && !job.state.is_over())
+            .filter(|job| job.actor != ctx.me && needs_actor(job))
             .map(|job| job.id)
             .collect();
         let mut taken = Vec::new();
@@ -560,4 +560,9 @@ impl Owner {
 /// When the retention of a finished job's replica ends.
 pub(in crate::owner) fn retained_until(job: &Job, ctx: &Ctx<'_>) -> Time {
     job.over_since.unwrap_or(ctx.now) + ctx.config.retention
+}
+
+/// A finished job is taken over only to announce its end.
+const fn needs_actor(job: &Job) -> bool {
+    !job.state.is_over() || job.completion.announcer().is_none()
 }

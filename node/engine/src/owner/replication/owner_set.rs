@@ -258,6 +258,10 @@ impl Owner {
                 continue;
             };
             if job.state.is_over() {
+                if job.counts.failed > 0 {
+                    // The peer may know of later owners, at which the job can be retried.
+                    self.replication.send_state(node, id, None);
+                }
                 continue;
             }
             let hands_over = !job.owners.contains(&ctx.me) && !ctx.is_alive(&job.actor);
