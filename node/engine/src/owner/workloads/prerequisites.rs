@@ -175,6 +175,28 @@ impl Owner {
         waits
     }
 
+    /// Whether an update has to wait, because the version `before` it never met its conditions.
+    pub(super) fn update_awaits_others(
+        &mut self,
+        id: JobId,
+        before: JobId,
+        ctx: &mut Ctx<'_>,
+    ) -> bool {
+        let is_first = self
+            .jobs
+            .get(&before)
+            .is_some_and(|old| is_gated(old) && !has_started(old))
+            && self
+                .jobs
+                .get(&id)
+                .is_some_and(|job| job.update.released == 0);
+        let waits = is_first && !self.check_conditions(id, ctx);
+        if waits {
+            self.ask_about_conditions(id, ctx);
+        }
+        waits
+    }
+
     fn ask_about_conditions(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
         let (Some(job), Some(known)) = (
             self.jobs.get(&id),
@@ -308,7 +330,7 @@ fn describe_condition(project: &str, after: &After, is_found: bool) -> String {
     format!("job {name} to {goal}{note}")
 }
 
-/// Whether a job has conditions and no release on record. A new version of a service does not wait.
+/// Whether a job has conditions and no release on record. An update waits before it releases any task.
 fn is_gated(job: &Job) -> bool {
     !job.spec.after.is_empty() && job.spec.replaces.is_none() && job.update.released == 0
 }

@@ -313,6 +313,9 @@ impl Owner {
 
     /// Makes the next step of an update, if the previous one has taken effect.
     fn advance_update(&mut self, id: JobId, before: JobId, ctx: &mut Ctx<'_>) {
+        if self.update_awaits_others(id, before, ctx) {
+            return self.workloads.updates.reset_progress(id);
+        }
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
