@@ -427,11 +427,9 @@ impl Placer<'_> {
             .jobs
             .get(&key.job)
             .filter(|job| round.is_local || (job.needs_host() && is_spread(job)));
-        let entry = self
-            .scheduler
-            .queue
-            .get(key)
-            .filter(|entry| job.is_some() && !entry.waits());
+        let entry = self.scheduler.queue.get(key).filter(|entry| {
+            job.is_some() && (!entry.waits() || entry.asked().len() < MAX_HOST_PROBES)
+        });
         entry.is_some_and(|entry| round.asked.iter().any(|node| !entry.asked().contains(node)))
     }
 
