@@ -12,6 +12,7 @@ use starling_types::{NodeId, Time};
 
 use crate::addresses::SavedAddresses;
 use crate::round_trip::RoundTrip;
+use crate::sites::is_public;
 use crate::timers::Timer;
 use crate::view::MemberState;
 use crate::{Gossip, Output};
@@ -284,7 +285,14 @@ impl Gossip {
                 self.links.address_book.contains_key(node)
                     && (self.is_chosen(node) || self.links.begun() < MIN_SEED_LINKS)
             }
-            Some(MemberState::Left) => false,
+            // A public node that returns after a shutdown cannot dial a node behind NAT.
+            Some(MemberState::Left) => {
+                let fixed = self.member(node).and_then(|member| member.fixed);
+                fixed.is_some_and(is_public)
+                    && !is_public(self.my_fixed())
+                    && !self.is_removed(node)
+                    && self.roster.is_member(node)
+            }
             Some(MemberState::Dead) => {
                 // With very many dead members, only a fixed number is dialled.
                 let share = self.view.gone_len() / self.config.link_limit.max(1) + 1;
