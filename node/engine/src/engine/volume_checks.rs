@@ -16,6 +16,8 @@ use crate::saved::volumes as rows;
 use crate::volume_data::{LocalVolume, Seen};
 use crate::volume_groups::is_pinned;
 
+/// Maximum wait for a rolled-back version to exit. Its update may have been completed across a partition.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between checks of a volume that is in use, or whose data is lost.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum time that a task waits for a capture of its volumes. After that the copy is cancelled.
@@ -110,6 +112,14 @@ impl Engine {
     pub(super) fn release_starts(&mut self, users: &VolumeUsers, now: Time, fx: &mut Effects) {
         for (task, spec, since) in self.host.delayed_starts() {
             if awaits_rollback(task.job, &spec, users) {
+                if now.since(since) > ROLLBACK_TIMEOUT {
+                    let (_, host, mut ctx) = self.split(now, fx);
+                    host.release_start(
+                        task,
+                        Some("a later version still uses its volume".to_owned()),
+                        &mut ctx,
+                    );
+                }
                 continue;
             }
             let mut gate = Gate::Open;
