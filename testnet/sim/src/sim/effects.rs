@@ -16,7 +16,15 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 impl World {
     pub(super) fn carry_out(&mut self, at: u32, fx: Effects) {
         self.act(at, fx.now);
-        self.save(at, fx.saves, fx.after);
+        let machine = self.machines.at_mut(at);
+        if machine.is_up() {
+            self.save(at, fx.saves, fx.after);
+        } else {
+            // The daemon has left, and has written its state before it exited.
+            machine
+                .disk
+                .write(fx.saves.into_iter().map(|save| (save.key, save.value)));
+        }
     }
 
     pub(super) fn act(&mut self, at: u32, effects: Vec<Effect>) {

@@ -98,6 +98,8 @@ pub struct End {
     pub outcome: Outcome,
 }
 
+/// Maximum time in which the runner starts a process.
+const MAX_SPAWN_TIME: Duration = Duration::from_millis(2);
 /// Interval between the progress reports of a task.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -151,6 +153,11 @@ fn exit_code(spec: &JobSpec, at: usize) -> i32 {
 }
 
 impl Runs {
+    /// Whether its start is further away than a spawn takes.
+    pub(crate) fn is_fetching(&self, now: Time) -> bool {
+        self.began > now + MAX_SPAWN_TIME
+    }
+
     /// Whether the task was asked to stop.
     pub(super) fn is_stopping(&self) -> bool {
         self.left <= 0.0 && self.rate <= 0.0

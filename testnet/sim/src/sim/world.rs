@@ -358,6 +358,10 @@ impl World {
             self.fates.accepted.unconfirmed.push(unconfirmed);
         }
         machine.inbox.clear();
+        // The daemon fetches images and files, so the runner does not have such a task yet.
+        machine
+            .tasks
+            .retain(|_, runs| runs.job.is_some() || !runs.is_fetching(self.now));
         machine.life += 1;
         self.outboxes.retain(|(from, _), _| *from != at);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use starling_engine::{BatchCommand, Command, Job, JobState, Reply, Target};
+use starling_engine::{BatchCommand, Command, Job, JobState, Reply, RequestId, Target};
 use starling_wire::{JobId, JobSpec, NodeId};
 
 use super::features::{Kind, Set};
@@ -28,6 +28,8 @@ pub(super) struct Submitted {
     pub(super) commands: BTreeSet<String>,
     /// Whether the last acknowledged command was a stop.
     pub(super) is_stopped: bool,
+    /// The last acknowledged command. Replies can overtake each other.
+    last: RequestId,
 }
 
 impl<'a> Run<'a> {
@@ -197,19 +199,26 @@ impl<'a> Run<'a> {
             let Some(submitted) = step.job.and_then(|number| self.jobs.get_mut(&number)) else {
                 continue;
             };
-            match (reply, &*step.verb) {
-                (Reply::Submitted { job, copies }, _) => {
-                    let owners = self
-                        .world
-                        .records(job)
-                        .next()
-                        .map(|(_, job)| job.owners.clone());
-                    submitted.ids.push((job, owners.unwrap_or_default()));
-                    submitted.disks = submitted.disks.min(copies as usize);
+            if let Reply::Submitted { job, copies } = reply {
+                let owners = self
+                    .world
+                    .records(job)
+                    .next()
+                    .map(|(_, job)| job.owners.clone());
+                submitted.ids.push((job, owners.unwrap_or_default()));
+                submitted.disks = submitted.disks.min(copies as usize);
+            }
+            submitted.last = submitted.last.max(request);
+            match &*step.verb {
+                _ if request < submitted.last => {}
+                "scale" => submitted.count = step.number("count"),
+                "stop" => submitted.is_stopped = true,
+                "start" | "update" => {
                     submitted.is_stopped = false;
+                    if step.verb == "start" && submitted.count == 0 {
+                        submitted.count = submitted.spec.count;
+                    }
                 }
-                (_, "scale") => submitted.count = step.number("count"),
-                (_, "stop") => submitted.is_stopped = true,
                 _ => {}
             }
         }

@@ -11,6 +11,9 @@ struct OpenFault {
     features: &'static [&'static str],
 }
 
+/// The faults that can keep a change from some nodes.
+const SEPARATING: &str = "partition one-way loss stall pause crash power-off kill-daemon leave restore reinstall destroy disk-stall disk-full";
+
 const OPEN: &[OpenFault] = &[
     // The cluster does not store the desired state: commands and leases name one job ID.
     OpenFault {
@@ -23,13 +26,19 @@ const OPEN: &[OpenFault] = &[
         description: "an earlier command wins",
         oracle: "last-command",
         symptom: "",
-        features: &["scale stop"],
+        features: &["scale stop", SEPARATING],
     },
     OpenFault {
         description: "one name gets two jobs",
         oracle: "replicas",
         symptom: "several versions",
-        features: &["start"],
+        features: &["start", SEPARATING],
+    },
+    OpenFault {
+        description: "a command during an update reaches only one version",
+        oracle: "last-command",
+        symptom: "",
+        features: &["scale stop", "update bad-update"],
     },
     // Volumes under combined faults.
     OpenFault {
@@ -42,13 +51,19 @@ const OPEN: &[OpenFault] = &[
         description: "a node that has missed a volume's home creates it again",
         oracle: "invariant",
         symptom: "with an empty volume",
-        features: &["copies lost-after"],
+        features: &["copies lost-after", SEPARATING],
     },
     OpenFault {
         description: "a restarted minority promotes its copy",
         oracle: "majority",
         symptom: "",
         features: &["reload boot restore reinstall"],
+    },
+    OpenFault {
+        description: "a minority promotes its copy before it has missed its distant peers",
+        oracle: "majority",
+        symptom: "",
+        features: &["remote wireless metered large"],
     },
 ];
 

@@ -48,7 +48,7 @@ pub(super) fn readiness(millis: Option<u32>) -> Box<Readiness> {
 
 /// The behaviour of a job that has a target.
 pub(super) fn workload(step: &Step) -> Option<Workload> {
-    Some(match &*step.verb {
+    let mut workload = match &*step.verb {
         "web" => {
             let rate = if step.has("sleep") {
                 0
@@ -59,11 +59,14 @@ pub(super) fn workload(step: &Step) -> Option<Workload> {
         }
         "worker" => Workload::compute(Program {
             unit: 0.1,
-            ..Program::linear(1.0, f64::INFINITY)
+            ..Program::linear(0.9, f64::INFINITY)
         }),
-        "deadline" => Workload::compute(Program::amdahl(0.1, 2.0, step.duration().as_secs_f64())),
+        "deadline" => Workload::compute(Program::linear(0.9, step.duration().as_secs_f64())),
         _ => return None,
-    })
+    };
+    // Otherwise every machine would act as if it were full, and exceed the limit.
+    workload.can_burst = step.has("max-slowdown");
+    Some(workload)
 }
 
 pub(super) fn spec(step: &Step) -> JobSpec {

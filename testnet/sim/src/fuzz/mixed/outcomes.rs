@@ -113,7 +113,22 @@ impl Run<'_> {
         let acting = self
             .records(job.number)
             .filter(|(node, it)| it.actor == *node);
-        let shown: usize = acting.map(|(_, it)| it.counts.running as usize).sum();
+        let shown: usize = acting
+            .map(|(node, it)| {
+                // Clients show the tasks of an absent host as unreachable.
+                let is_present = |host| {
+                    self.world
+                        .engine(node)
+                        .is_some_and(|it| it.absent_since(&host).is_none())
+                };
+                it.tasks
+                    .iter()
+                    .filter(|task| {
+                        task.state == TaskState::Running && task.node.is_some_and(is_present)
+                    })
+                    .count()
+            })
+            .sum();
         let real = self.processes_of(job).count();
         (shown != real)
             .then(|| format!("is shown with {shown} running tasks, but has {real}"))

@@ -58,7 +58,7 @@ impl Run<'_> {
         (self.history.starts, self.history.events) =
             (self.world.started.len(), self.world.events.len());
         for (machine, task, runs) in self.world.processes() {
-            if runs.began > self.world.now() {
+            if runs.is_fetching(self.world.now()) {
                 verdicts.push(("status", self.early_status(machine, task, runs).into()));
             }
             if !runs.spec.volume_copies.is_empty() {
