@@ -2,6 +2,7 @@
 //! own engine as commands.
 
 pub mod attempts;
+pub mod call;
 pub mod content;
 pub mod faults;
 pub mod logs;
@@ -23,33 +24,34 @@ use tokio::time::timeout;
 
 use crate::batch::BatchRequest;
 use crate::caller::Caller;
+use crate::peer::call::Call;
 use crate::peer::content::ContentRequest;
 use crate::peer::faults::Part;
 use crate::peer::logs::LogQuery;
 
-/// The CBOR body of a call. Each variant names its response type.
+/// The CBOR body of a call. [`call`] has the response types.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PeerRequest {
-    /// Summaries of the jobs that the node owns: `Vec<JobSummary>`.
+    /// Summaries of the jobs that the node owns.
     Jobs,
-    /// Summaries of the owned jobs that match a name or ID prefix: `Vec<JobSummary>`.
+    /// Summaries of the owned jobs that match a name or ID prefix.
     Find(String),
-    /// An owned job: `Option<JobDetail>`.
+    /// An owned job.
     Job { id: JobId, tasks: bool },
-    /// The placement decision for a task of an owned job: `Option<WhyView>`.
+    /// The placement decision for a task of an owned job.
     Why(TaskId),
-    /// The network partitions that the node observed: `PartitionReport`.
+    /// The network partitions that the node observed.
     Cuts,
-    /// Stops an owned job: `Stopped`.
+    /// Stops an owned job.
     StopJob(JobId),
-    /// Stops a task of an owned job: `Stopped`.
+    /// Stops a task of an owned job.
     StopTask(TaskId),
-    /// Starts or cancels a drain of the node: `Drain`.
+    /// Starts or cancels a drain of the node.
     Drain {
         on: bool,
         deadline: Option<Duration>,
     },
-    /// A task's output on the node: a stream of `LogChunk`. Newer nodes also understand `Output`, which covers several
+    /// A task's output on the node. Newer nodes also understand `Output`, which covers several
     /// tasks.
     Logs {
         task: TaskId,
@@ -58,11 +60,11 @@ pub enum PeerRequest {
     },
     /// The output of a job's tasks on the node: a stream of `LogEntry`, with an end marker for each task.
     Output(LogQuery),
-    /// Selected tasks of an owned job: `Option<Vec<TaskView>>`.
+    /// Selected tasks of an owned job.
     Tasks { job: JobId, tasks: Vec<u32> },
-    /// The subset of these jobs that the node owns or hosts: `Vec<JobId>`.
+    /// The subset of these jobs that the node owns or hosts.
     Known(Vec<JobId>),
-    /// The node's events: a stream of `Event`. Older nodes ignore `since_ms` and return more.
+    /// The node's events. Older nodes ignore `since_ms` and return more.
     Events {
         follow: bool,
         new_only: bool,
@@ -70,44 +72,44 @@ pub enum PeerRequest {
         #[serde(default, skip_serializing_if = "is_zero")]
         since_ms: u64,
     },
-    /// The job submitted with this idempotency key: `Option<JobDetail>`.
+    /// The job submitted with this idempotency key.
     Key(String),
     /// A content request. [`ContentRequest`] names the response types.
     Content(ContentRequest),
-    /// The tasks on the node: `ResidentsView`.
+    /// The tasks on the node.
     Residents,
-    /// The node's metrics: `String`.
+    /// The node's metrics.
     Metrics,
-    /// The node's audit records: `Vec<AuditRecord>`. Since version 10.
+    /// The node's audit records. Since version 10.
     Audit(starling_api::AuditQuery),
-    /// The addresses of the node's API, as `HOST:PORT`: `Vec<String>`. Since version 10.
+    /// The addresses of the node's API, as `HOST:PORT`. Since version 10.
     ApiAddresses,
-    /// A task's placement decision at a time in milliseconds since 1970, from the history: `Option<WhyView>`.
+    /// A task's placement decision at a time in milliseconds since 1970, from the history.
     WhyAt { task: TaskId, at_ms: u64 },
-    /// Makes the node leave the cluster and shut down: `NodeRef`.
+    /// Makes the node leave the cluster and shut down.
     Leave,
-    /// Submits a new version of a job to its acting owner: `Submitted`.
+    /// Submits a new version of a job to its acting owner.
     Submit(Box<JobSpec>),
-    /// Runs a command in a task on the node: a stream of `ExecOutput`.
+    /// Runs a command in a task on the node.
     Exec {
         task: TaskId,
         request: ExecRequest,
         /// The node that received the user's request. Since version 10 the receiver uses the link's peer instead.
         by: NodeRef,
     },
-    /// Sends input to an exec session: `()`.
+    /// Sends input to an exec session.
     ExecInput { session: u64, input: ExecInput },
-    /// Changes a job at its acting owner: `Changed`.
+    /// Changes a job at its acting owner.
     Change { job: JobId, change: Change },
-    /// Starts a run of a scheduled job at its acting owner: `Triggered`.
+    /// Starts a run of a scheduled job at its acting owner.
     Trigger(JobId),
-    /// A volume request. [`VolumeRequest`] names the response types.
+    /// A volume request.
     Volume(VolumeRequest),
-    /// Injects temporary faults on the node: `Vec<FaultView>`.
+    /// Injects temporary faults on the node.
     MakeFaults(Vec<Part>),
-    /// The node's active and pending faults: `Vec<FaultView>`.
+    /// The node's active and pending faults.
     Faults,
-    /// Ends all faults, or those of one request, and returns them: `Vec<FaultView>`.
+    /// Ends all faults, or those of one request, and returns them.
     EndFaults(Option<u64>),
     /// The node's ready service tasks: a stream of `EndpointSet`, sent immediately and after each change.
     Endpoints,
@@ -127,73 +129,72 @@ pub enum PeerRequest {
         epoch: Epoch,
         port: u16,
     },
-    /// An ingress request. [`IngressRequest`] names the response types.
+    /// An ingress request.
     Ingress(IngressRequest),
-    /// The projects, with the usage of the jobs that the node acts for: `Vec<ProjectView>`. Since version 8, as are those
+    /// The projects, with the usage of the jobs that the node acts for. Since version 8, as are those
     /// below.
     Projects,
-    /// The node's holds and assigned items: `AllocationsView`.
+    /// The node's holds and assigned items.
     Allocations,
-    /// Rebalances one or all of the services that the node acts for: `Vec<ImbalanceView>`.
+    /// Rebalances one or all of the services that the node acts for.
     Rebalance(Option<JobId>),
-    /// Wakes an owned service, or keeps it awake: `()`. Since version 9, as are those below.
+    /// Wakes an owned service, or keeps it awake. Since version 9, as are those below.
     Wake(JobId),
-    /// The node's measurements of a job: `PerformanceReport`.
+    /// The node's measurements of a job.
     Performance(JobId),
-    /// Changes a job's sizing settings at its acting owner: `()`.
+    /// Changes a job's sizing settings at its acting owner.
     Retarget(JobId, Box<Sizing>),
-    /// Releases a service's pinned count at its acting owner: `()`.
+    /// Releases a service's pinned count at its acting owner.
     Unpin(JobId),
-    /// The attempts with output on the node, for these task indexes and up to these epochs: `StoredAttempts`.
+    /// The attempts with output on the node, for these task indexes and up to these epochs.
     Attempts(JobId, Vec<(u32, Epoch)>),
     /// Starts a stopped service or schedule that the node owns again.
     Start(JobId),
-    /// Retries, scales or renews an owned job, or answers one of its offers: `u64`.
+    /// Retries, scales or renews an owned job, or answers one of its offers.
     Batch(JobId, BatchRequest),
-    /// Waits up to a second for the offers of an owned job: `Offers`.
+    /// Waits up to a second for the offers of an owned job.
     Offers(JobId, OfferQuery),
-    /// A request about secrets, which names its response type. Since version 10.
+    /// A request about secrets. Since version 10.
     Secret(secrets::SecretCall),
-    /// The node's links and the jobs that it acts for: `SnapshotPart`. Since version 10.
+    /// The node's links and the jobs that it acts for. Since version 10.
     Snapshot,
-    /// Asks an admin to admit the subject of a token's proof: `Result<(), Denial>`. Since version 10.
+    /// Asks an admin to admit the subject of a token's proof. Since version 10.
     Join { proof: InviteProof, name: String },
 }
 
 /// A request to a node that stores a volume's data.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum VolumeRequest {
-    /// The volume's size and the tasks that use it: `VolumeUse`.
+    /// The volume's size and the tasks that use it.
     Use(String),
-    /// Deletes the volume: `()`.
+    /// Deletes the volume.
     Remove(String),
-    /// Copies the volume to another node, which becomes its home if `moves` is set: a stream of `VolumeProgress`.
+    /// Copies the volume to another node, which becomes its home if `moves` is set.
     Copy {
         volume: String,
         to: NodeId,
         moves: bool,
     },
-    /// The node's part of the state of all volumes: `NodeVolumes`. Since version 7, as are those below.
+    /// The node's part of the state of all volumes. Since version 7, as are those below.
     Status,
-    /// Deletes the node's leftovers of a volume: `()`.
+    /// Deletes the node's leftovers of a volume.
     RemoveLeftovers(String),
-    /// Restores the node's copy as the volume: `VolumeView`.
+    /// Restores the node's copy as the volume.
     Promote { volume: String, older: bool },
-    /// Makes the node's existing data the volume: `VolumeView`.
+    /// Makes the node's existing data the volume.
     Adopt { volume: String, force: bool },
 }
 
 /// A request between ingress nodes. Requests from other nodes get no response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum IngressRequest {
-    /// The hosts for which the node has ordered certificates, with their expiry in seconds since 1970: `Vec<(String,
-    /// u64)>`.
+    /// The hosts for which the node has ordered certificates, with their expiry in seconds since 1970.
     Certificates,
-    /// A certificate's key and chain as PEM: `Option<String>`.
+    /// A certificate's key and chain as PEM.
     Certificate(String),
-    /// The response to the ACME challenge with this token: `Option<String>`.
+    /// The response to the ACME challenge with this token.
     Challenge(String),
-    /// Whether the node can order certificates at present: `bool`.
+    /// Whether the node can order certificates at present.
     CanOrder,
 }
 
@@ -262,8 +263,9 @@ impl PeerRequest {
 pub async fn ask<T: DeserializeOwned>(
     net: &Net,
     node: NodeId,
-    request: &PeerRequest,
+    call: &impl Call<Reply = T>,
 ) -> Result<T, ApiError> {
+    let request = &call.request().into();
     match (ask_once(net, node, request).await, request.for_older()) {
         (Err(error), Some(older)) if error.code == codes::BAD_REQUEST => {
             ask_once(net, node, &older).await
@@ -308,7 +310,17 @@ fn response<'f>(
     })
 }
 
-/// Sends a request whose response is a stream.
+/// Sends a request whose response is a stream of items.
+pub async fn subscribe<T: DeserializeOwned + Send + 'static>(
+    net: &Net,
+    node: NodeId,
+    call: &impl Call<Reply = ItemStream<T>>,
+) -> Result<ItemStream<T>, ApiError> {
+    let request = call.request().into();
+    Ok(items(node, open(net, node, &request).await?))
+}
+
+/// Sends a request whose response has its own framing.
 pub fn open<'f>(
     net: &'f Net,
     node: NodeId,
@@ -329,10 +341,7 @@ pub(crate) fn unreachable(node: NodeId, error: &dyn std::fmt::Display) -> ApiErr
 }
 
 /// Decodes a streamed response. The stream ends after the first error.
-pub fn items<T: DeserializeOwned + Send + 'static>(
-    node: NodeId,
-    stream: CallStream,
-) -> ItemStream<T> {
+fn items<T: DeserializeOwned + Send + 'static>(node: NodeId, stream: CallStream) -> ItemStream<T> {
     Box::pin(stream::unfold(Some(stream), move |stream| async move {
         let mut stream = stream?;
         let item = match stream.next().await? {

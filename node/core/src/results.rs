@@ -10,6 +10,7 @@ use starling_net::Net;
 use starling_wire::{JobId, NodeId, TaskId};
 use tokio::time::timeout;
 
+use crate::peer::call;
 use crate::peer::content::{ContentRequest, READ_TIMEOUT};
 use crate::peer::{PeerRequest, ask, open};
 
@@ -52,11 +53,9 @@ impl Search<'_> {
             return;
         };
         let net = self.net;
-        let request = &PeerRequest::Content(ContentRequest::JobResults { job, first, last });
+        let request = &call::JobResults { job, first, last };
         let asked = nodes.into_iter();
-        let asked = asked.map(|node| async move {
-            (node, ask::<Vec<(u32, Results)>>(net, node, request).await)
-        });
+        let asked = asked.map(|node| async move { (node, ask(net, node, request).await) });
         let mut answers: FuturesUnordered<_> = asked.collect();
         while !page.open.is_empty()
             && let Some((node, answer)) = answers.next().await
@@ -76,8 +75,8 @@ impl Search<'_> {
         let mut hosted = page.open.clone();
         hosted.retain(|_, (_, host)| *host == node);
         for index in hosted.into_keys() {
-            let request = PeerRequest::Content(ContentRequest::Results(TaskId { job, index }));
-            match ask::<Option<Results>>(self.net, node, &request).await {
+            let request = call::Results(TaskId { job, index });
+            match ask(self.net, node, &request).await {
                 Ok(found) => page.add(node, found.map(|results| (index, results))),
                 Err(_) => break,
             }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use serde::Serialize;
 use starling_api::{ApiError, codes};
-use starling_core::peer::{IngressRequest, PeerRequest, ask};
+use starling_core::peer::call::{self, Call};
+use starling_core::peer::{IngressRequest, ask};
 use starling_net::CallReply;
 use starling_wire::{NodeId, codec};
 use tokio::time::timeout;
@@ -32,16 +32,22 @@ impl Ingress {
         let bytes = match nodes {
             // An admin lists the hosts when it expels an ingress node.
             _ if is_admin && matches!(request, IngressRequest::Certificates) => {
-                encoded(&self.ordered_certificates())
+                call::Certificates::reply(&Ok(self.ordered_certificates()))
             }
             Ok((_, nodes)) if self.is_on() && nodes.contains(&from) => match request {
-                IngressRequest::Certificates => encoded(&self.ordered_certificates()),
+                IngressRequest::Certificates => {
+                    call::Certificates::reply(&Ok(self.ordered_certificates()))
+                }
                 IngressRequest::Certificate(host) => {
                     let found = self.certificates().ordered_for(&host);
-                    encoded(&found.map(|one| one.pem.clone()))
+                    call::Certificate::reply(&Ok(found.map(|one| one.pem.clone())))
                 }
-                IngressRequest::Challenge(token) => encoded(&self.challenges().answer(&token)),
-                IngressRequest::CanOrder => encoded(&self.certificates().can_order()),
+                IngressRequest::Challenge(token) => {
+                    call::Challenge::reply(&Ok(self.challenges().answer(&token)))
+                }
+                IngressRequest::CanOrder => {
+                    call::CanOrder::reply(&Ok(self.certificates().can_order()))
+                }
             },
             _ => {
                 let text = "certificates are shared only between ingress nodes";
@@ -70,15 +76,10 @@ impl Ingress {
         let turn = timeout(LOOKUP_PERMIT_TIMEOUT, self.lookup_permits().acquire()).await;
         let _turn = turn.ok()?.ok()?;
         let (_, others) = local.handle.read(ingress_nodes).await.ok()?;
-        let request = PeerRequest::Ingress(IngressRequest::Challenge(token.to_owned()));
+        let request = call::Challenge(token.to_owned());
         let asked = others.into_iter().map(|node| {
             let request = &request;
-            async move {
-                ask::<Option<String>>(&local.net, node, request)
-                    .await
-                    .ok()
-                    .flatten()
-            }
+            async move { ask(&local.net, node, request).await.ok().flatten() }
         });
         futures::future::join_all(asked)
             .await
@@ -86,8 +87,4 @@ impl Ingress {
             .flatten()
             .next()
     }
-}
-
-fn encoded<T: Serialize>(answer: &T) -> Vec<u8> {
-    codec::encode(&Ok::<_, ApiError>(answer))
 }

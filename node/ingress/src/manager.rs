@@ -11,7 +11,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use starling_api::{Event, EventKind};
 use starling_core::convert::views;
-use starling_core::peer::{IngressRequest, PeerRequest, ask};
+use starling_core::peer::ask;
+use starling_core::peer::call;
 use starling_engine::Engine;
 use starling_gossip::MemberState;
 use starling_secrets::INGRESS_GRANT;
@@ -148,8 +149,8 @@ impl CertificateManager {
     async fn fetch_from(&mut self, others: &[NodeId], hosts: &BTreeSet<String>) {
         let (certificates, net) = (self.ingress.certificates(), &self.local.net);
         for node in others {
-            let request = PeerRequest::Ingress(IngressRequest::Certificates);
-            let theirs = ask::<Vec<(String, u64)>>(net, *node, &request).await;
+            let request = call::Certificates;
+            let theirs = ask(net, *node, &request).await;
             for (host, expiry) in theirs.unwrap_or_default() {
                 let current = certificates.ordered_for(&host).map(|it| it.validity);
                 let source = (host.clone(), *node);
@@ -159,8 +160,8 @@ impl CertificateManager {
                 {
                     continue;
                 }
-                let request = PeerRequest::Ingress(IngressRequest::Certificate(host.clone()));
-                let Ok(Some(pem)) = ask::<Option<String>>(net, *node, &request).await else {
+                let request = call::Certificate(host.clone());
+                let Ok(Some(pem)) = ask(net, *node, &request).await else {
                     continue;
                 };
                 self.fetched.insert(source, expiry);
@@ -286,12 +287,12 @@ fn hosts_of<'a>(me: NodeId, nodes: &[NodeId], hosts: &'a BTreeSet<String>) -> BT
 
 /// Each node with its report of whether it can order certificates, given that this node can.
 async fn abilities(local: &LocalNode, me: NodeId, nodes: &[NodeId]) -> Vec<(NodeId, Option<bool>)> {
-    let request = &PeerRequest::Ingress(IngressRequest::CanOrder);
+    let request = &call::CanOrder;
     let queries = nodes.iter().copied().map(|node| async move {
         if node == me {
             return (node, Some(true));
         }
-        (node, ask::<bool>(&local.net, node, request).await.ok())
+        (node, ask(&local.net, node, request).await.ok())
     });
     join_all(queries).await
 }

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use starling_api::ApiError;
-use starling_core::peer::secrets::{Entry, SecretCall, SecretId};
+use starling_core::peer::secrets::{Entry, SecretId};
 use starling_spec::secrets::TLS_PREFIX;
 use starling_types::ids::NodeId;
 use zeroize::Zeroizing;
 
 use crate::Secrets;
+use crate::call;
 use crate::holders::{HOLDERS, rank};
 
 /// The latest version of a TLS secret.
@@ -31,8 +32,8 @@ impl Secrets {
         let mut holders = rank("", TLS_PREFIX, &self.admins().await?);
         // The next admins store the values while a repair is in progress.
         holders.truncate(2 * HOLDERS);
-        let call = SecretCall::Certificates;
-        let (answers, _) = self.ask_each::<Vec<Entry>>(holders, &call).await;
+        let call = call::Certificates;
+        let (answers, _) = self.ask_each(holders, &call).await;
         let own = self.0.certificates.entries(|_| true);
         let mut known: BTreeMap<SecretId, Entry> = BTreeMap::new();
         for entry in own.iter().chain(answers.iter().flat_map(|(_, it)| it)) {
@@ -66,8 +67,8 @@ impl Secrets {
     }
 
     async fn fetch_certificate(&self, holder: NodeId, entry: &Entry) -> Result<(), ApiError> {
-        let call = SecretCall::Certificate(entry.id.clone(), self.0.node.key.public());
-        let (sealed, entry) = (self.ask(holder, call).await?, entry.clone());
+        let call = call::Certificate(entry.id.clone(), self.0.node.key.public());
+        let (sealed, entry) = (self.ask(holder, &call).await?, entry.clone());
         self.blocking(move |shared| shared.certificates.merge(&entry, Some(sealed)))
             .await
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use starling_api::{ApiError, codes};
-use starling_core::peer::secrets::{SecretCall, SecretId};
+use starling_core::peer::secrets::SecretId;
 use starling_engine::Engine;
 use starling_exec::Launch;
 use starling_spec::{JobSpec, SecretRef};
@@ -13,6 +13,7 @@ use starling_types::ids::{JobId, NodeId, TaskId};
 use starling_units::Backoff;
 use tokio::time::sleep;
 
+use crate::call;
 use crate::copies::Need;
 use crate::holders::rank;
 use crate::seal::{Value, label};
@@ -94,7 +95,7 @@ impl Secrets {
 
     /// Describes the secret that a starting task waits for on its host, if any.
     pub async fn waits_for(&self, host: NodeId, task: TaskId) -> Option<String> {
-        self.ask(host, SecretCall::Waiting(task)).await.ok()?
+        self.ask(host, &call::Waiting(task)).await.ok()?
     }
 
     async fn await_value(
@@ -141,7 +142,7 @@ impl Secrets {
                 "the node has no proof of the task's placement yet",
             )
         })?;
-        let call = SecretCall::Release(id.clone(), self.0.node.key.public(), Box::new(proof));
+        let call = call::Release(id.clone(), self.0.node.key.public(), Box::new(proof));
         let mut admins = rank(&id.project, &id.name, &self.admins().await?);
         admins.truncate(MAX_ASKED);
         if self.0.catalog.entry(id).is_some() && !admins.contains(&self.0.node.me) {
@@ -150,7 +151,7 @@ impl Secrets {
         let text = "no admin node that stores it is reachable";
         let mut failure = ApiError::new(codes::UNAVAILABLE, text);
         for admin in admins {
-            match self.ask(admin, call.clone()).await {
+            match self.ask(admin, &call).await {
                 Ok(sealed) => return Ok(sealed),
                 // Another holder may not know of the removal yet.
                 Err(error) if error.code == codes::GONE => return Err(error),

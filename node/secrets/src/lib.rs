@@ -15,6 +15,7 @@
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 
+mod call;
 mod catalog;
 mod certificates;
 mod copies;
@@ -37,8 +38,9 @@ use serde::de::DeserializeOwned;
 use starling_api::ApiError;
 use starling_core::clock::Clock;
 use starling_core::handle::Handle;
+use starling_core::peer::call::Call;
 use starling_core::peer::secrets::SecretCall;
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::{self};
 use starling_engine::Engine;
 use starling_net::Net;
 use starling_placement::Capability;
@@ -138,12 +140,12 @@ impl Secrets {
     async fn ask<T: DeserializeOwned>(
         &self,
         node: NodeId,
-        call: SecretCall,
+        call: &impl Call<Request = SecretCall, Reply = T>,
     ) -> Result<T, ApiError> {
         if node != self.0.node.me {
-            return peer::ask(&self.0.node.net, node, &PeerRequest::Secret(call)).await;
+            return peer::ask(&self.0.node.net, node, call).await;
         }
-        let response = self.answer(node, call).await;
+        let response = self.answer(node, call.request()).await;
         codec::decode_shared(&response, response.len())
             .map_err(|error| ApiError::internal(error.to_string()))?
     }
@@ -152,10 +154,10 @@ impl Secrets {
     async fn ask_each<T: DeserializeOwned>(
         &self,
         nodes: Vec<NodeId>,
-        call: &SecretCall,
+        call: &impl Call<Request = SecretCall, Reply = T>,
     ) -> (Vec<(NodeId, T)>, Vec<NodeId>) {
         let calls = futures::stream::iter(nodes)
-            .map(|node| async move { (node, self.ask(node, call.clone()).await) });
+            .map(|node| async move { (node, self.ask(node, call).await) });
         let mut calls = calls.buffer_unordered(CONCURRENT_CALLS);
         let (mut answers, mut silent) = (Vec::new(), Vec::new());
         while let Some((node, answer)) = calls.next().await {

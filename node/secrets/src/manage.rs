@@ -8,12 +8,13 @@ use starling_api::{
     Answer, ApiError, NodeRef, RemoveSecret, SecretStored, SecretView, SetSecret, clipped, codes,
 };
 use starling_core::convert::views::node_ref;
-use starling_core::peer::secrets::{Entry, SecretCall, SecretId};
+use starling_core::peer::secrets::{Entry, SecretId};
 use starling_engine::Engine;
 use starling_spec::secrets::{MAX_NAME, MAX_VALUE, TLS_PREFIX, is_name};
 use starling_spec::{JobSpec, SecretVersion};
 use starling_types::ids::{Digest, NodeId};
 
+use crate::call;
 use crate::holders::obsolete;
 use crate::seal::{Value, label};
 use crate::{Sealed, Secrets, random};
@@ -117,11 +118,8 @@ impl Secrets {
             let error = ApiError::new(codes::FORBIDDEN, "a worker node cannot manage secrets");
             return Err(error.with_remedy("send the request to an admin node"));
         }
-        let (admins, call) = (
-            self.admins().await?,
-            SecretCall::List(project.map(Into::into)),
-        );
-        let (answers, silent) = self.ask_each::<Vec<Entry>>(admins.clone(), &call).await;
+        let (admins, call) = (self.admins().await?, call::List(project.map(Into::into)));
+        let (answers, silent) = self.ask_each(admins.clone(), &call).await;
         let mut survey = Survey {
             admins,
             silent,
@@ -141,7 +139,7 @@ impl Secrets {
     /// The references of all jobs, and whether every node responded.
     async fn all_uses(&self) -> Result<(BTreeSet<Use>, bool), ApiError> {
         let nodes = self.nodes().await?;
-        let (answers, silent) = self.ask_each::<Vec<Use>>(nodes, &SecretCall::Uses).await;
+        let (answers, silent) = self.ask_each(nodes, &call::Uses).await;
         let uses = answers.into_iter().flat_map(|(_, uses)| uses);
         Ok((uses.collect(), silent.is_empty()))
     }
@@ -254,14 +252,14 @@ impl Secrets {
         let candidates: Vec<_> = newest.take(if is_any { usize::MAX } else { 1 }).collect();
         let holders = BTreeSet::from_iter(candidates.iter().flat_map(|(_, nodes)| nodes).copied());
         let salt = random()?;
-        let call = SecretCall::Compare {
+        let call = call::Compare {
             project: request.project.clone(),
             name: request.name.clone(),
             salt,
             digest: Digest(blake3::keyed_hash(&salt, value).into()),
         };
         let holders = holders.into_iter().collect();
-        let (answers, _) = self.ask_each::<Vec<SecretVersion>>(holders, &call).await;
+        let (answers, _) = self.ask_each(holders, &call).await;
         if answers.is_empty() && !candidates.is_empty() {
             let text = "the holders of the secret did not respond";
             return Err(ApiError::new(codes::UNAVAILABLE, text).with_remedy("retry"));

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use starling_api::ApiError;
-use starling_core::peer::secrets::{Entry, SecretCall, SecretId};
+use starling_core::peer::secrets::{Entry, SecretId};
 use starling_types::codec;
 use starling_types::ids::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::Secrets;
+use crate::call;
 use crate::holders::{holders, may_drop};
 
 /// Interval between checks for a change of the admins or of the entries.
@@ -115,7 +116,7 @@ impl Secrets {
     }
 
     async fn exchange(&self, node: NodeId, page: Vec<Entry>) -> Result<Vec<Entry>, ApiError> {
-        let mut theirs: Vec<Entry> = self.ask(node, SecretCall::Offer(page.clone())).await?;
+        let mut theirs: Vec<Entry> = self.ask(node, &call::Offer(page.clone())).await?;
         theirs.retain(|entry| page.iter().any(|own| own.id == entry.id));
         self.blocking(move |shared| {
             for entry in &theirs {
@@ -136,8 +137,8 @@ impl Secrets {
                 let value = match entry.is_removed || self.0.catalog.entry(&entry.id).is_some() {
                     true => None,
                     false => {
-                        let call = SecretCall::Fetch(entry.id.clone(), self.0.node.key.public());
-                        Some(self.ask(from, call).await?)
+                        let call = call::Fetch(entry.id.clone(), self.0.node.key.public());
+                        Some(self.ask(from, &call).await?)
                     }
                 };
                 let entry = entry.clone();

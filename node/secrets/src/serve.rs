@@ -2,9 +2,9 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use serde::Serialize;
 use starling_api::{ApiError, codes};
 use starling_core::convert::views::node_ref;
+use starling_core::peer::call::Call;
 use starling_core::peer::secrets::{Entry, Recipient, SecretCall, SecretId};
 use starling_engine::trust::Roster;
 use starling_spec::SecretVersion;
@@ -12,6 +12,7 @@ use starling_spec::secrets::TLS_PREFIX;
 use starling_types::codec;
 use starling_types::ids::{Digest, NodeId};
 
+use crate::call;
 use crate::repair::MAX_OFFER;
 use crate::seal::label;
 use crate::{INGRESS_GRANT, Sealed, Secrets, manage};
@@ -34,10 +35,6 @@ fn is_permitted(call: &SecretCall, from: &NodeId, roster: &Roster) -> bool {
     }
 }
 
-fn encoded<T: Serialize>(response: Result<T, ApiError>) -> Vec<u8> {
-    codec::encode(&response)
-}
-
 fn require(condition: bool) -> Result<(), ApiError> {
     let text = "the node is not permitted to make this request about secrets";
     condition
@@ -54,15 +51,13 @@ impl Secrets {
     async fn respond(&self, from: NodeId, call: SecretCall) -> Vec<u8> {
         let (roster, catalog) = (self.roster(), &self.0.catalog);
         if let Err(error) = require(is_permitted(&call, &from, &roster)) {
-            return encoded::<()>(Err(error));
+            return codec::encode(&Err::<(), _>(error));
         }
         let handle = &self.0.node.handle;
         match call {
-            SecretCall::List(project) => {
-                encoded(Ok(catalog.entries(|id| {
-                    project.as_ref().is_none_or(|it| *it == id.project)
-                })))
-            }
+            SecretCall::List(project) => call::List::reply(&Ok(
+                catalog.entries(|id| project.as_ref().is_none_or(|it| *it == id.project))
+            )),
             SecretCall::Compare {
                 project,
                 name,
@@ -70,7 +65,7 @@ impl Secrets {
                 digest,
             } => {
                 let entries = catalog.entries(|id| id.project == project && id.name == name);
-                encoded(self.compare(entries, salt, digest).await)
+                call::Compare::reply(&self.compare(entries, salt, digest).await)
             }
             SecretCall::Offer(mut offered) => {
                 offered.truncate(MAX_OFFER);
@@ -78,27 +73,29 @@ impl Secrets {
                     self.accept(from, &offered).await;
                 }
                 let own = offered.iter().filter_map(|it| catalog.entry(&it.id));
-                encoded(Ok(own.collect::<Vec<_>>()))
+                call::Offer::reply(&Ok(own.collect::<Vec<_>>()))
             }
             SecretCall::Fetch(id, to) => {
                 let is_offered = catalog.entry(&id).is_some_and(|it| it.is_exposed_to(&from));
                 let request = ("copy secret", require(is_offered));
-                encoded(self.give(id, (from, to), request).await)
+                call::Fetch::reply(&self.give(id, (from, to), request).await)
             }
             SecretCall::Release(id, to, proof) => {
                 let action = format!("read secret for job {}", proof.job());
                 let allowed = self.check_release(&id, from, proof).await;
-                encoded(self.give(id, (from, to), (&action, allowed)).await)
+                call::Release::reply(&self.give(id, (from, to), (&action, allowed)).await)
             }
-            SecretCall::Certificates => {
-                encoded(Ok(catalog.entries(|id| id.name.starts_with(TLS_PREFIX))))
-            }
+            SecretCall::Certificates => call::Certificates::reply(&Ok(
+                catalog.entries(|id| id.name.starts_with(TLS_PREFIX))
+            )),
             SecretCall::Certificate(id, to) => {
                 let request = ("read TLS key", require(id.name.starts_with(TLS_PREFIX)));
-                encoded(self.give(id, (from, to), request).await)
+                call::Certificate::reply(&self.give(id, (from, to), request).await)
             }
-            SecretCall::Uses => encoded(handle.read(manage::uses).await.map_err(Into::into)),
-            SecretCall::Waiting(task) => encoded(Ok(self.0.waits.reason(task))),
+            SecretCall::Uses => {
+                call::Uses::reply(&handle.read(manage::uses).await.map_err(Into::into))
+            }
+            SecretCall::Waiting(task) => call::Waiting::reply(&Ok(self.0.waits.reason(task))),
         }
     }
 

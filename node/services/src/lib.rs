@@ -59,6 +59,7 @@ pub use directory::{Directory, LocatedEndpoint};
 pub use endpoint::{Endpoint, Metering, Sleeper};
 use futures::future::OptionFuture;
 pub(crate) use handover::Handover;
+pub use members::Endpoints;
 pub use meters::{Counted, PendingRequest, RecentRequests};
 use networks::Networks;
 pub use processes::{ForProcesses, variables};

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use starling_api::{ApiError, codes};
-use starling_core::peer::{PeerRequest, items, open};
+use starling_core::peer;
+use starling_core::peer::PeerRequest;
 use starling_engine::Engine;
 use starling_gossip::MemberState;
 use starling_wire::NodeId;
@@ -17,6 +18,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::directory::Directory;
 use crate::endpoint::EndpointSet;
 use crate::reports::{keep_awake, report_traffic};
+
+starling_core::calls! { PeerRequest: pub Endpoints -> starling_api::ItemStream<EndpointSet>; }
 
 /// Interval between checks of the member list.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -97,11 +100,11 @@ async fn subscribe(directory: Directory, node: NodeId) {
 
 /// Records a member's reports until the stream ends. Returns the error, if any.
 async fn listen(directory: &Directory, node: NodeId) -> Option<ApiError> {
-    let stream = match open(directory.net(), node, &PeerRequest::Endpoints).await {
+    let mut reports = match peer::subscribe(directory.net(), node, &Endpoints).await {
         Ok(stream) => stream,
         Err(error) => return Some(error),
     };
-    let mut reports = items::<EndpointSet>(node, stream);
+
     let (mut confirmed, mut last) = (directory.confirmed().subscribe(), None);
     loop {
         tokio::select! {

@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
-use starling_core::peer::{PeerRequest, ask};
+use starling_core::peer::ask;
+use starling_core::peer::call;
 use starling_engine::Command;
 use starling_engine::sizing::SizingCommand;
 use starling_wire::{JobId, NodeId};
@@ -71,7 +72,7 @@ async fn request_wake(directory: &Directory, owner: NodeId, job: JobId) {
         let reply = directory.engine().command(command).await;
         reply.ok().and_then(Result::err).map(|it| it.to_string())
     } else {
-        let reply = ask::<()>(directory.net(), owner, &PeerRequest::Wake(job)).await;
+        let reply = ask(directory.net(), owner, &call::Wake(job)).await;
         reply.err().map(|error| error.message)
     };
     if let Some(error) = problem {

@@ -22,6 +22,7 @@ use starling_wire::trust::{EntryHash, InviteProof};
 use starling_wire::{Ed25519, NodeId, Signer as _};
 use tokio::sync::{Semaphore, SetOnce};
 
+pub use admit::Join;
 pub use admit::{Denial, admit};
 pub use copy::{read_copy, write_copy};
 

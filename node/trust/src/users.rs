@@ -15,7 +15,8 @@ use starling_api::{
 };
 use starling_core::convert::views;
 use starling_core::handle::Handle;
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_engine::trust::{CredentialState, Roster, TrustCommand};
 use starling_engine::{Command, Engine};
 use starling_net::Net;
@@ -161,7 +162,7 @@ impl Users {
         };
         let others = self.handle.read(others).await?;
         let mut merged = Answer::complete(self.audit.read(query.clone()).await?);
-        let request = PeerRequest::Audit(query.clone());
+        let request = call::Audit(query.clone());
         let asked =
             stream::iter(others).map(|(node, state)| self.records_of(node, state, &request));
         let mut asked = asked.boxed().buffer_unordered(CONCURRENT_REQUESTS);
@@ -179,12 +180,12 @@ impl Users {
         &self,
         node: NodeRef,
         state: NodeState,
-        request: &PeerRequest,
+        request: &call::Audit,
     ) -> Result<Vec<AuditRecord>, NodeRef> {
         let (NodeState::Alive | NodeState::Suspect, Ok(id)) = (state, node.id.parse()) else {
             return Err(node);
         };
-        let Ok(mut records) = peer::ask::<Vec<AuditRecord>>(&self.net, id, request).await else {
+        let Ok(mut records) = peer::ask(&self.net, id, request).await else {
             return Err(node);
         };
         // A node can report only its own records.

@@ -6,7 +6,7 @@ use starling_api::{ApiError, ItemStream, LogChunk, LogEntry, LogStream, TaskLog,
 use starling_net::Net;
 use starling_wire::{Epoch, JobId, NodeId, TaskId};
 
-use super::{PeerRequest, items};
+use crate::peer::call;
 
 /// The requested part of a task's output.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -51,8 +51,8 @@ pub async fn open(
     node: NodeId,
     query: LogQuery,
 ) -> Result<ItemStream<LogEntry>, ApiError> {
-    let request = PeerRequest::Output(query.clone());
-    let mut logs = items(node, super::open(net, node, &request).await?);
+    let request = call::Output(query.clone());
+    let mut logs = super::subscribe(net, node, &request).await?;
     let net = net.clone();
     let understood = async move {
         // The first item shows whether the node understands the request.
@@ -73,18 +73,15 @@ fn output_of_older(net: &Net, node: NodeId, query: LogQuery) -> ItemStream<LogEn
     let tasks = query.tasks.into_iter();
     let each: Vec<ItemStream<LogEntry>> = tasks
         .map(|LogRange(index, epoch, from)| {
-            let request = PeerRequest::Logs {
+            let request = call::Logs {
                 task: TaskId { job, index },
                 tail,
                 follow,
             };
             let net = net.clone();
             let opened = async move {
-                let chunks: ItemStream<LogChunk> = match super::open(&net, node, &request).await {
-                    Ok(chunks) => items(node, chunks),
-                    Err(error) => Box::pin(stream::iter([Err(error)])),
-                };
-                chunks
+                let chunks = super::subscribe(&net, node, &request).await;
+                chunks.unwrap_or_else(|error| Box::pin(stream::iter([Err(error)])))
             };
             let chunks = stream::once(opened).flatten();
             let mut at = [0, 0];

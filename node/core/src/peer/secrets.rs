@@ -63,31 +63,30 @@ impl Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recipient(pub [u8; 32]);
 
-/// A request about secrets. Each variant names its response type. Since version 10.
+/// A request about secrets. Since version 10.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum SecretCall {
-    /// The node's entries, of one project or of all: `Vec<Entry>`. For admins.
+    /// The node's entries, of one project or of all. For admins.
     List(Option<String>),
-    /// The versions of a secret whose values have this keyed hash: `Vec<SecretVersion>`. For admins.
+    /// The versions of a secret whose values have this keyed hash. For admins.
     Compare {
         project: String,
         name: String,
         salt: [u8; 32],
         digest: Digest,
     },
-    /// Makes the node merge these entries and fetch the values that it lacks. Returns its resulting entries:
-    /// `Vec<Entry>`. For admins.
+    /// Makes the node merge these entries and fetch the values that it lacks. Returns its resulting entries. For admins.
     Offer(Vec<Entry>),
-    /// The value of an offered entry: `Sealed`.
+    /// The value of an offered entry.
     Fetch(SecretId, Recipient),
-    /// A value for a job that is placed on the caller: `Sealed`.
+    /// A value for a job that is placed on the caller.
     Release(SecretId, Recipient, Box<ClaimProof>),
-    /// The node's entries of TLS keys: `Vec<Entry>`. For nodes with the granted label `ingress`.
+    /// The node's entries of TLS keys. For nodes with the granted label `ingress`.
     Certificates,
-    /// A TLS key with its certificates: `Sealed`. For the same nodes.
+    /// A TLS key with its certificates. For the same nodes.
     Certificate(SecretId, Recipient),
-    /// The versions that the node's jobs refer to: `Vec<Use>`. For admins.
+    /// The versions that the node's jobs refer to. For admins.
     Uses,
-    /// The secret that a task on the node waits for, as a message: `Option<String>`.
+    /// The secret that a task on the node waits for, as a message.
     Waiting(TaskId),
 }

@@ -4,8 +4,8 @@
 use starling_api::{ApiError, NodeRef, TaskView, codes};
 use starling_core::convert::views;
 use starling_core::peer::attempts::{Source, Survey, search_bound};
-use starling_core::peer::logs::StoredAttempts;
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_gossip::MemberState;
 use starling_http::TaskRef;
 use starling_wire::{Epoch, JobId, TaskId};
@@ -49,17 +49,12 @@ impl Cluster {
             return Ok(survey);
         }
         survey.add(&self.me, self.local.stored_attempts(job, &bounds).await?);
-        let request = &PeerRequest::Attempts(job, bounds);
+        let request = &call::Attempts(job, bounds);
         let asked = self
             .others()
             .await?
             .into_iter()
-            .map(|(id, node)| async move {
-                (
-                    node,
-                    peer::ask::<StoredAttempts>(&self.net, id, request).await,
-                )
-            });
+            .map(|(id, node)| async move { (node, peer::ask(&self.net, id, request).await) });
         for (node, answer) in futures::future::join_all(asked).await {
             match answer {
                 Ok(stored) => survey.add(&node, stored),

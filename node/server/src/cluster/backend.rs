@@ -19,7 +19,8 @@ use starling_api::{
 use starling_content::{Part, Store};
 use starling_core::batch::BatchRequest;
 use starling_core::convert::{classes, runs, views, volumes};
-use starling_core::peer::{self, PeerRequest, items};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_engine::Target;
 use starling_http::backend::OfferAnswer;
 use starling_http::{Backend, JobRef, Listeners, LogsOf, StopTarget, TaskRef, VolumeChange};
@@ -32,7 +33,7 @@ use super::gather::{Gather, retained_events};
 use super::job_logs::{parse, unreachable};
 use super::{Cluster, Owner};
 use starling_core::convert::merge_jobs::merge_jobs_by_owner;
-use starling_core::convert::partitions::{PartitionReport, partitions};
+use starling_core::convert::partitions::partitions;
 
 impl Cluster {
     /// Serves the HTTP API. A caller of the generic [`Listeners::serve_users`] would compile this package again.
@@ -116,7 +117,7 @@ impl Backend for Cluster {
 
     async fn jobs(&self) -> Result<Answer<JobSummary>, ApiError> {
         let local = self.local.jobs().await?;
-        let (answers, silent) = self.job_lists(&PeerRequest::Jobs, &local).await?;
+        let (answers, silent) = self.job_lists(&call::Jobs, &local).await?;
         let remote = answers
             .into_iter()
             .map(|(node, jobs)| (node.to_string(), jobs));
@@ -153,10 +154,10 @@ impl Backend for Cluster {
         match (owner, target) {
             (Owner::Local, target) => self.local.stop(target).await,
             (Owner::Remote(node), Target::Job(job)) => {
-                peer::ask(&self.net, node, &PeerRequest::StopJob(job)).await
+                peer::ask(&self.net, node, &call::StopJob(job)).await
             }
             (Owner::Remote(node), Target::Task(task)) => {
-                peer::ask(&self.net, node, &PeerRequest::StopTask(task)).await
+                peer::ask(&self.net, node, &call::StopTask(task)).await
             }
         }
     }
@@ -192,16 +193,13 @@ impl Backend for Cluster {
             return Ok(self.local.logs(id, tail, follow));
         }
         let node = parse(&host)?;
-        let request = PeerRequest::Logs {
+        let request = call::Logs {
             task: id,
             tail,
             follow,
         };
-        let stream = peer::open(&self.net, node, &request).await;
-        Ok(items(
-            node,
-            stream.map_err(|error| unreachable(&host, error))?,
-        ))
+        let stream = peer::subscribe(&self.net, node, &request).await;
+        stream.map_err(|error| unreachable(&host, error))
     }
 
     async fn job_logs(&self, job: JobRef, wanted: LogsOf) -> Result<ItemStream<TaskLog>, ApiError> {
@@ -351,7 +349,7 @@ impl Backend for Cluster {
 
     async fn partitions(&self) -> Result<Answer<PartitionView>, ApiError> {
         let mut accounts = vec![self.local.account().await?];
-        let (reports, silent) = self.ask_all::<PartitionReport>(&PeerRequest::Cuts).await?;
+        let (reports, silent) = self.ask_all(&call::Cuts).await?;
         accounts.extend(reports.into_iter().map(|(_, account)| account));
         let items = partitions(&accounts);
         Ok(Answer { items, silent })
@@ -365,7 +363,7 @@ impl Backend for Cluster {
     ) -> Result<Drain, ApiError> {
         match self.member(&node).await? {
             None => self.local.drain(on, deadline).await,
-            Some(node) => peer::ask(&self.net, node, &PeerRequest::Drain { on, deadline }).await,
+            Some(node) => peer::ask(&self.net, node, &call::Drain { on, deadline }).await,
         }
     }
 
@@ -440,10 +438,7 @@ impl Backend for Cluster {
     }
 
     async fn residents(&self) -> Result<Answer<ResidentsView>, ApiError> {
-        let (local, remote) = tokio::join!(
-            self.local.residents(),
-            self.ask_all::<ResidentsView>(&PeerRequest::Residents)
-        );
+        let (local, remote) = tokio::join!(self.local.residents(), self.ask_all(&call::Residents));
         let (remote, silent) = remote?;
         let remote = remote.into_iter().map(|(_, residents)| residents);
         let mut items: Vec<ResidentsView> = std::iter::once(local?).chain(remote).collect();
@@ -522,11 +517,11 @@ impl Backend for Cluster {
     }
 
     async fn faults(&self) -> Result<Answer<FaultView>, ApiError> {
-        self.all_faults(&PeerRequest::Faults).await
+        self.all_faults(&call::Faults).await
     }
 
     async fn end_faults(&self) -> Result<Answer<FaultView>, ApiError> {
-        self.all_faults(&PeerRequest::EndFaults(None)).await
+        self.all_faults(&call::EndFaults(None)).await
     }
 
     async fn metrics(&self) -> Result<String, ApiError> {
@@ -536,7 +531,7 @@ impl Backend for Cluster {
     async fn metrics_of(&self, node: String) -> Result<String, ApiError> {
         match self.member(&node).await? {
             None => self.local.metrics().await,
-            Some(node) => peer::ask(&self.net, node, &PeerRequest::Metrics).await,
+            Some(node) => peer::ask(&self.net, node, &call::Metrics).await,
         }
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use starling_api::{ApiError, JobState, OfferAnswered, OfferQuery, Offers, Retried, codes};
 use starling_content::Hold;
 use starling_core::batch::{self, BatchRequest, OfferId};
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_engine::{Command, CommandError, Engine, Reply};
 use starling_http::backend::OfferAnswer;
 use starling_http::{JobRef, TaskRef};
@@ -101,9 +102,7 @@ impl Cluster {
         let (job, owner) = self.find(job).await?;
         let response = match owner {
             Owner::Local => self.local.batch(&self.contents, None, job, request).await,
-            Owner::Remote(node) => {
-                peer::ask(&self.net, node, &PeerRequest::Batch(job, request)).await
-            }
+            Owner::Remote(node) => peer::ask(&self.net, node, &call::Batch(job, request)).await,
         };
         Ok((job, response?))
     }
@@ -149,7 +148,7 @@ impl Cluster {
                 batch::offers(&self.local.handle, self.local.clock, job, query).await
             }
             (job, Owner::Remote(node)) => {
-                peer::ask(&self.net, node, &PeerRequest::Offers(job, query)).await
+                peer::ask(&self.net, node, &call::Offers(job, query)).await
             }
         }
     }

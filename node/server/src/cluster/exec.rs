@@ -11,7 +11,8 @@ use starling_api::{
 };
 use starling_core::convert::names;
 use starling_core::convert::views;
-use starling_core::peer::{self, PeerRequest, items};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_core::task_port::Port;
 use starling_engine::Engine;
 use starling_exec::{CommandOutput, Dialogue, Executors, Size, Typed, forward_port};
@@ -261,12 +262,12 @@ impl Cluster {
         let output = if host.id == self.me.id {
             self.local.exec(id, request, self.me.clone()).await?
         } else {
-            let request = PeerRequest::Exec {
+            let request = call::Exec {
                 task: id,
                 request,
                 by: self.me.clone(),
             };
-            items(node, peer::open(&self.net, node, &request).await?)
+            peer::subscribe(&self.net, node, &request).await?
         };
         // Prefix the session ID with the node, so that later input can be routed to it.
         let named = output.map(move |output: Result<ExecOutput, ApiError>| {
@@ -292,6 +293,6 @@ impl Cluster {
         if node.to_string() == self.me.id {
             return self.local.sessions.send_input(session, input).await;
         }
-        peer::ask(&self.net, node, &PeerRequest::ExecInput { session, input }).await
+        peer::ask(&self.net, node, &call::ExecInput { session, input }).await
     }
 }

@@ -5,6 +5,7 @@ use rand::TryRng;
 use starling_api::{Answer, ApiError, FaultRequest, FaultView, FaultsView, NodeRef, codes};
 use starling_core::convert::views;
 use starling_core::fault_plan::{Plan, plan};
+use starling_core::peer::call::{self, Call};
 use starling_core::peer::{self, PeerRequest};
 use starling_gossip::MemberState;
 use starling_wire::NodeId;
@@ -23,7 +24,10 @@ impl Cluster {
         let nodes = self.local.read(views::nodes).await?;
         let Plan { parts, spared } = plan(request, faults, &nodes)?;
         let dealt = parts.into_iter().map(|(node, parts)| async move {
-            self.ask_one(node, &PeerRequest::MakeFaults(parts)).await
+            match node.to_string() == self.me.id {
+                true => self.local.faults.accept(parts),
+                false => peer::ask(&self.net, node, &call::MakeFaults(parts)).await,
+            }
         });
         let mut faults = Vec::new();
         let mut refused = None;
@@ -34,8 +38,7 @@ impl Cluster {
             }
         }
         if let Some(error) = refused {
-            self.all_faults(&PeerRequest::EndFaults(Some(request)))
-                .await?;
+            self.all_faults(&call::EndFaults(Some(request))).await?;
             return Err(error);
         }
         sort(&mut faults);
@@ -45,13 +48,13 @@ impl Cluster {
     /// Sends a fault request to all nodes, including those that an injected fault has made unreachable.
     pub(super) async fn all_faults(
         &self,
-        request: &PeerRequest,
+        request: &impl Call<Request = PeerRequest, Reply = Vec<FaultView>>,
     ) -> Result<Answer<FaultView>, ApiError> {
         self.is_alive()?;
         let me = self.me.id.clone();
         // Handle the local faults first, because the member list cannot be read while the engine is paused.
-        let mut items = match request {
-            PeerRequest::EndFaults(request) => self.local.faults.end(*request),
+        let mut items = match request.request() {
+            PeerRequest::EndFaults(request) => self.local.faults.end(request),
             _ => self.local.faults.views(),
         };
         let members = self.local.read(|engine| {
@@ -78,19 +81,6 @@ impl Cluster {
         }
         sort(&mut items);
         Ok(Answer { items, silent })
-    }
-
-    async fn ask_one(
-        &self,
-        node: NodeId,
-        request: &PeerRequest,
-    ) -> Result<Vec<FaultView>, ApiError> {
-        match request {
-            PeerRequest::MakeFaults(parts) if node.to_string() == self.me.id => {
-                self.local.faults.accept(parts.clone())
-            }
-            _ => peer::ask(&self.net, node, request).await,
-        }
     }
 
     fn is_alive(&self) -> Result<(), ApiError> {

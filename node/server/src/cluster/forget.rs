@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_wire::JobId;
 
 use super::anonymous_volumes::remove_anonymous_volumes;
@@ -56,7 +57,7 @@ async fn unknown(cluster: &Cluster, jobs: &[JobId]) -> Option<BTreeSet<JobId>> {
         if left.is_empty() {
             break;
         }
-        let request = PeerRequest::Known(left.iter().copied().collect());
+        let request = call::Known(left.iter().copied().collect());
         let known: Vec<JobId> = peer::ask(&cluster.net, node, &request).await.ok()?;
         left.retain(|job| !known.contains(job));
     }

@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::stream::{self, SelectAll};
 use futures::{FutureExt, Stream, StreamExt};
 use starling_api::{ApiError, Event, EventKind, ItemStream};
-use starling_core::peer::{self, PeerRequest, items};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_wire::NodeId;
 use tokio::time::{Interval, MissedTickBehavior};
 
@@ -64,17 +65,14 @@ pub(super) async fn retained_events(
     new_only: bool,
     since_ms: u64,
 ) -> Result<ItemStream<Event>, ApiError> {
-    let request = PeerRequest::Events {
+    let request = call::Events {
         follow: false,
         new_only,
         since_ms,
     };
     let (net, request) = (&cluster.net, &request);
     let others = cluster.others().await?.into_iter();
-    let opened = others.map(|(node, _)| async move {
-        let stream = peer::open(net, node, request).await;
-        stream.map(|stream| items(node, stream))
-    });
+    let opened = others.map(|(node, _)| peer::subscribe(net, node, request));
     let mut streams = vec![cluster.local.events(false, new_only, since_ms)];
     streams.extend(
         futures::future::join_all(opened)
@@ -138,7 +136,7 @@ impl Gather {
         };
         gather.add_stream(me, here);
         let net = &gather.cluster.net;
-        let request = PeerRequest::Events {
+        let request = call::Events {
             follow: true,
             new_only,
             since_ms,
@@ -147,7 +145,7 @@ impl Gather {
         let others = gather.cluster.others().await?;
         let opened = others
             .into_iter()
-            .map(|(node, _)| async move { (node, peer::open(net, node, request).await) });
+            .map(|(node, _)| async move { (node, peer::subscribe(net, node, request).await) });
         for (node, opened) in futures::future::join_all(opened).await {
             // A member that does not respond is retried later.
             if let Ok(stream) = opened {
@@ -156,7 +154,7 @@ impl Gather {
                     let late = event.as_ref().map_or(true, |event| event.at_ms >= since_ms);
                     std::future::ready(late)
                 };
-                gather.add_stream(node, Box::pin(items(node, stream).filter(is_recent)));
+                gather.add_stream(node, Box::pin(stream.filter(is_recent)));
             }
         }
         let events = stream::unfold(gather, |mut gather| async {
@@ -208,19 +206,19 @@ impl Gather {
             let since_ms = if known { 0 } else { self.since_ms };
             let net = self.cluster.net.clone();
             let opened = async move {
-                let events = |follow, new_only| PeerRequest::Events {
+                let events = |follow, new_only| call::Events {
                     follow,
                     new_only,
                     since_ms: 0,
                 };
-                let live = peer::open(&net, node, &events(true, true)).await?;
-                let retained = peer::open(&net, node, &events(false, false)).await?;
+                let live = peer::subscribe(&net, node, &events(true, true)).await?;
+                let retained = peer::subscribe(&net, node, &events(false, false)).await?;
                 let is_recent = move |event: &Result<Event, ApiError>| {
                     let late = event.as_ref().map_or(true, |event| event.at_ms >= since_ms);
                     std::future::ready(late)
                 };
-                let retained = items(node, retained).filter(is_recent);
-                Ok::<_, ApiError>(retained.chain(items(node, live)))
+                let retained = retained.filter(is_recent);
+                Ok::<_, ApiError>(retained.chain(live))
             };
             let stream = opened.into_stream().flat_map(|opened| match opened {
                 Ok(stream) => stream.boxed(),

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use starling_api::{ApiError, JobDetail, Submitted, codes};
 use starling_core::convert::views;
-use starling_core::peer::PeerRequest;
+use starling_core::peer::call;
 use starling_engine::Engine;
 use starling_request::request_from_spec;
 use starling_wire::JobSpec;
@@ -74,8 +74,8 @@ impl Cluster {
         let mut known = self.local.job_of_key(spec.key.clone()).await?;
         if known.is_none() {
             // Older nodes reject the request, but they have no jobs with keys either.
-            let request = PeerRequest::Key(spec.key.clone());
-            let (answers, _) = self.ask_all::<Option<JobDetail>>(&request).await?;
+            let request = call::Key(spec.key.clone());
+            let (answers, _) = self.ask_all(&request).await?;
             known = answers.into_iter().find_map(|(_, job)| job);
         }
         let Some(known) = known else {

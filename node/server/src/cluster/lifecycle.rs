@@ -7,7 +7,8 @@ use starling_api::{
     UpdateState, codes,
 };
 use starling_core::convert::names;
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_engine::{Command, CommandError, Engine, Reply};
 use starling_http::{Backend as _, JobRef, StopTarget, TaskRef};
 use starling_request::spec_from_request;
@@ -73,7 +74,7 @@ impl Cluster {
         let _held = self.contents.check_files(&spec).await?;
         let started: Changed = match owner {
             Owner::Local => self.local.start(id).await?,
-            Owner::Remote(node) => peer::ask(&self.net, node, &PeerRequest::Start(id)).await?,
+            Owner::Remote(node) => peer::ask(&self.net, node, &call::Start(id)).await?,
         };
         if let (Some(_), Ok(job)) = (spec.contents().next(), started.job.parse()) {
             self.hand_over_files(job, &owner).await;

@@ -6,7 +6,8 @@ use futures::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
 use starling_api::{ApiError, JobDetail, JobSummary, NodeRef, TaskView, choose_node, codes};
 use starling_core::convert::views;
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::call::{self, Call};
+use starling_core::peer::{self};
 use starling_engine::Engine;
 use starling_gossip::MemberState;
 use starling_http::{JobRef, TaskRef};
@@ -37,16 +38,16 @@ impl Cluster {
     /// Sends a request to all other members concurrently. Returns the responses and the members that failed.
     pub(super) async fn ask_all<T: DeserializeOwned>(
         &self,
-        request: &PeerRequest,
+        request: &impl Call<Reply = T>,
     ) -> Result<(Vec<(NodeId, T)>, Vec<NodeRef>), ApiError> {
-        let mut asked: FuturesUnordered<_> = self
-            .others()
-            .await?
-            .into_iter()
-            .map(|(node, name)| async move {
-                (node, name, peer::ask::<T>(&self.net, node, request).await)
-            })
-            .collect();
+        let mut asked: FuturesUnordered<_> =
+            self.others()
+                .await?
+                .into_iter()
+                .map(|(node, name)| async move {
+                    (node, name, peer::ask(&self.net, node, request).await)
+                })
+                .collect();
         let (mut answers, mut silent) = (Vec::new(), Vec::new());
         while let Some((node, name, answer)) = asked.next().await {
             match answer {
@@ -63,7 +64,7 @@ impl Cluster {
     /// Like [`Cluster::ask_all`] for lists of jobs. Those of workers are checked against the others and `local`.
     pub(super) async fn job_lists(
         &self,
-        request: &PeerRequest,
+        request: &impl Call<Reply = Vec<JobSummary>>,
         local: &[JobSummary],
     ) -> Result<(Vec<(NodeId, Vec<JobSummary>)>, Vec<NodeRef>), ApiError> {
         let (mut lists, silent) = self.ask_all(request).await?;
@@ -91,7 +92,7 @@ impl Cluster {
         }
         let text = job.to_string();
         let local = self.local.find(&text).await?;
-        let request = PeerRequest::Find(text);
+        let request = call::Find(text);
         let (answers, silent) = self.job_lists(&request, &local).await?;
         let acts = |job: &JobSummary, node: &str| {
             let id = job.id.parse::<JobId>().ok();
@@ -153,16 +154,16 @@ impl Cluster {
             return Ok(Some(Owner::Local));
         }
         // The record may be out of date: the owner may have failed or been replaced.
-        let request = PeerRequest::Known(vec![id]);
-        let known = peer::ask::<Vec<JobId>>(&self.net, actor, &request).await;
+        let request = call::Known(vec![id]);
+        let known = peer::ask(&self.net, actor, &request).await;
         let knows = known.is_ok_and(|known| known.contains(&id));
         Ok(knows.then_some(Owner::Remote(actor)))
     }
 
     /// Asks the other nodes for the acting owner of a job that this node has no record of.
     async fn owner_from_peers(&self, id: JobId) -> Result<Option<NodeId>, ApiError> {
-        let request = PeerRequest::Job { id, tasks: false };
-        let (mut answers, _) = self.ask_all::<Option<JobDetail>>(&request).await?;
+        let request = call::Job { id, tasks: false };
+        let (mut answers, _) = self.ask_all(&request).await?;
         let roster = self.local.handle.roster();
         answers.sort_by_key(|(node, _)| !roster.borrow().is_admin(node));
         let mut owners = answers
@@ -190,9 +191,7 @@ impl Cluster {
     ) -> Result<JobDetail, ApiError> {
         let found = match owner {
             Owner::Local => self.local.job(id, tasks).await?,
-            Owner::Remote(node) => {
-                peer::ask(&self.net, *node, &PeerRequest::Job { id, tasks }).await?
-            }
+            Owner::Remote(node) => peer::ask(&self.net, *node, &call::Job { id, tasks }).await?,
         };
         let mut job: JobDetail =
             found.ok_or_else(|| ApiError::not_found("job", &id.to_string()))?;
@@ -211,7 +210,7 @@ impl Cluster {
         let found = match owner {
             Owner::Local => self.local.tasks(job, tasks).await?,
             Owner::Remote(node) => {
-                let request = PeerRequest::Tasks {
+                let request = call::Tasks {
                     job,
                     tasks: tasks.clone(),
                 };

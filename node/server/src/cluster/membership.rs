@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use starling_api::{ApiError, NodeRef, TrustChange, TrustChanged, resolve_node};
 use starling_core::convert::views;
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_engine::{Command, CommandError};
 use starling_gossip::MemberState;
 use starling_trust::members::{Members, known_nodes};
@@ -44,7 +45,7 @@ impl Cluster {
 
     /// An idle node can exit before its response is sent, so its departure also counts as success.
     pub(super) async fn ask_to_leave(&self, node: NodeId) -> Result<NodeRef, ApiError> {
-        let response = peer::ask(&self.net, node, &PeerRequest::Leave).await;
+        let response = peer::ask(&self.net, node, &call::Leave).await;
         if response.is_ok() {
             return response;
         }

@@ -5,6 +5,7 @@ use starling_api::{
     ApiError, Change, Changed, EstimateView, PerformanceView, RequestsView, TaskUsageView, codes,
 };
 use starling_core::convert::performance;
+use starling_core::peer::call;
 use starling_core::peer::{self, PeerRequest};
 use starling_engine::sizing::SizingCommand;
 use starling_engine::{Command, Engine};
@@ -15,6 +16,8 @@ use starling_wire::{JobId, JobSpec};
 
 use super::node_service::NodeService;
 use super::{Cluster, Owner};
+
+starling_core::calls! { PeerRequest: pub(super) Performance(job: JobId) -> PerformanceReport; }
 
 /// The first protocol version with performance targets.
 const FIRST_PROTOCOL: u32 = 9;
@@ -66,10 +69,10 @@ impl Cluster {
             Some(id) => id,
             None => self.find(job).await?.0,
         };
-        let request = PeerRequest::Performance(id);
+        let request = Performance(id);
         let (local, remote) = tokio::join!(
             self.local.performance(id),
-            self.ask_upgraded::<PerformanceReport>(&request, FIRST_PROTOCOL)
+            self.ask_upgraded(&request, FIRST_PROTOCOL)
         );
         let remote = remote?;
         let (mut owned, mut tasks, mut requests) = (vec![], vec![], RecentRequests::default());
@@ -109,9 +112,7 @@ impl Cluster {
         let sizing = Box::new(next.sizing);
         match owner {
             Owner::Local => self.local.sizing(SizingCommand::Retarget(id, sizing)).await,
-            Owner::Remote(node) => {
-                peer::ask(&self.net, node, &PeerRequest::Retarget(id, sizing)).await
-            }
+            Owner::Remote(node) => peer::ask(&self.net, node, &call::Retarget(id, sizing)).await,
         }?;
         match count {
             Some(count) => self.change_at(id, &owner, Change::Scale(count)).await,
@@ -130,7 +131,7 @@ impl Cluster {
         }
         match owner {
             Owner::Local => self.local.sizing(SizingCommand::Unpin(id)).await,
-            Owner::Remote(node) => peer::ask(&self.net, node, &PeerRequest::Unpin(id)).await,
+            Owner::Remote(node) => peer::ask(&self.net, node, &call::Unpin(id)).await,
         }?;
         Ok(unchanged_id(detail.summary.id))
     }

@@ -1,7 +1,8 @@
 //! Starting a run of a scheduled job on request.
 
 use starling_api::{ApiError, Triggered};
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_engine::{Command, Engine, Job, Reply};
 use starling_http::JobRef;
 use starling_wire::JobId;
@@ -34,9 +35,7 @@ impl Cluster {
     pub(super) async fn trigger_job(&self, job: &JobRef) -> Result<Triggered, ApiError> {
         match self.find(job).await? {
             (id, Owner::Local) => self.local.trigger(id).await,
-            (id, Owner::Remote(node)) => {
-                peer::ask(&self.net, node, &PeerRequest::Trigger(id)).await
-            }
+            (id, Owner::Remote(node)) => peer::ask(&self.net, node, &call::Trigger(id)).await,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use starling_core::peer::{IngressRequest, PeerRequest};
+use starling_core::peer::call;
 use starling_wire::NodeId;
 
 use super::Cluster;
@@ -23,8 +23,8 @@ impl Cluster {
             _ => "if it was an ingress: ",
         };
         // Ingress nodes share all ordered certificates.
-        let request = PeerRequest::Ingress(IngressRequest::Certificates);
-        let others = self.ask_all::<Vec<(String, u64)>>(&request).await;
+        let request = call::Certificates;
+        let others = self.ask_all(&request).await;
         let others = others
             .unwrap_or_default()
             .0

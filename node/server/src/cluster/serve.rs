@@ -12,6 +12,7 @@ use starling_api::{
 use starling_core::batch::offers;
 use starling_core::convert::why::why;
 use starling_core::convert::{sharing, views};
+use starling_core::peer::call::{self, Call};
 use starling_core::peer::content::ContentRequest;
 use starling_core::peer::{PeerRequest, VolumeRequest};
 use starling_engine::sizing::SizingCommand::{Retarget, Unpin, Wake};
@@ -60,7 +61,7 @@ pub fn serve(
                             codes::BAD_REQUEST,
                             "the node does not understand the request; it may run a different version",
                         );
-                        respond::<()>(reply, &Err(error)).await;
+                        send(reply, &codec::encode(&Err::<(), _>(error))).await;
                     }
                 }
             });
@@ -89,7 +90,7 @@ async fn authorise(
         }
         Err(error) => {
             tracing::debug!(from = %from.short(), %error, "refused a peer request");
-            respond::<()>(reply, &Err(error)).await;
+            send(reply, &codec::encode(&Err::<(), _>(error))).await;
         }
     }
 }
@@ -118,11 +119,11 @@ async fn dispatch(
         PeerRequest::Secret(call) => send(reply, &local.secrets.answer(from, call).await).await,
         PeerRequest::Batch(job, request) => {
             let changed = local.batch(contents, Some(from), job, request);
-            respond(reply, &changed.await).await;
+            respond::<call::Batch>(reply, &changed.await).await;
         }
         PeerRequest::Job { id, tasks } => {
             let job = local.job(id, tasks).await;
-            respond(reply, &job.map(|job| job.map(|job| access.job(job)))).await;
+            respond::<call::Job>(reply, &job.map(|job| job.map(|job| access.job(job)))).await;
         }
         PeerRequest::Events {
             follow,
@@ -133,16 +134,20 @@ async fn dispatch(
             let events = events.filter(move |event| {
                 is_full || !event.as_ref().is_ok_and(|it| it.kind == EventKind::Exec)
             });
-            respond_with_stream(reply, Box::pin(events)).await;
+            respond_with_stream::<call::Events, _>(reply, Box::pin(events)).await;
         }
         PeerRequest::Endpoints => {
-            respond_with_stream(reply, local.services.local_endpoints(is_full)).await;
+            respond_with_stream::<starling_services::Endpoints, _>(
+                reply,
+                local.services.local_endpoints(is_full),
+            )
+            .await;
         }
         PeerRequest::Exec { task, request, .. } => {
             let by = local.read(move |engine| views::node_ref(engine, &from));
             let output = async { local.exec(task, request, by.await?).await };
             let failed = |error| Box::pin(stream::iter([Err(error)])) as ItemStream<ExecOutput>;
-            respond_with_stream(reply, output.await.unwrap_or_else(failed)).await;
+            respond_with_stream::<call::Exec, _>(reply, output.await.unwrap_or_else(failed)).await;
         }
         request => answer(local, request, reply).await,
     }
@@ -150,92 +155,126 @@ async fn dispatch(
 
 async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
     match request {
-        PeerRequest::Jobs => respond(reply, &local.jobs().await).await,
-        PeerRequest::Find(text) => respond(reply, &local.find(&text).await).await,
-        PeerRequest::Key(key) => respond(reply, &local.job_of_key(key).await).await,
-        PeerRequest::Why(task) => respond(reply, &local.why(task).await).await,
+        PeerRequest::Jobs => respond::<call::Jobs>(reply, &local.jobs().await).await,
+        PeerRequest::Find(text) => respond::<call::Find>(reply, &local.find(&text).await).await,
+        PeerRequest::Key(key) => respond::<call::Key>(reply, &local.job_of_key(key).await).await,
+        PeerRequest::Why(task) => respond::<call::Why>(reply, &local.why(task).await).await,
         PeerRequest::Join { proof, name } => {
             let admitted = starling_trust::join::admit(&local.handle, proof, &name).await;
-            respond(reply, &Ok::<_, ApiError>(admitted)).await;
+            respond::<starling_trust::join::Join>(reply, &Ok::<_, ApiError>(admitted)).await;
         }
-        PeerRequest::Cuts => respond(reply, &local.account().await).await,
-        PeerRequest::StopJob(job) => respond(reply, &local.stop(Target::Job(job)).await).await,
-        PeerRequest::StopTask(task) => respond(reply, &local.stop(Target::Task(task)).await).await,
+        PeerRequest::Cuts => respond::<call::Cuts>(reply, &local.account().await).await,
+        PeerRequest::StopJob(job) => {
+            respond::<call::StopJob>(reply, &local.stop(Target::Job(job)).await).await
+        }
+        PeerRequest::StopTask(task) => {
+            respond::<call::StopTask>(reply, &local.stop(Target::Task(task)).await).await
+        }
         PeerRequest::Drain { on, deadline } => {
-            respond(reply, &local.drain(on, deadline).await).await;
+            respond::<call::Drain>(reply, &local.drain(on, deadline).await).await;
         }
         PeerRequest::Logs { task, tail, follow } => {
-            respond_with_stream(reply, local.logs(task, tail, follow)).await;
+            respond_with_stream::<call::Logs, _>(reply, local.logs(task, tail, follow)).await;
         }
-        PeerRequest::Output(query) => respond_with_stream(reply, local.output(query)).await,
+        PeerRequest::Output(query) => {
+            respond_with_stream::<call::Output, _>(reply, local.output(query)).await
+        }
         PeerRequest::Attempts(job, bounds) => {
-            respond(reply, &local.stored_attempts(job, &bounds).await).await;
+            respond::<call::Attempts>(reply, &local.stored_attempts(job, &bounds).await).await;
         }
-        PeerRequest::Tasks { job, tasks } => respond(reply, &local.tasks(job, tasks).await).await,
-        PeerRequest::Known(jobs) => respond(reply, &local.known(jobs).await).await,
-        PeerRequest::Residents => respond(reply, &local.residents().await).await,
-        PeerRequest::Metrics => respond(reply, &local.metrics().await).await,
-        PeerRequest::Audit(query) => respond(reply, &local.audit.read(query).await).await,
+        PeerRequest::Tasks { job, tasks } => {
+            respond::<call::Tasks>(reply, &local.tasks(job, tasks).await).await
+        }
+        PeerRequest::Known(jobs) => respond::<call::Known>(reply, &local.known(jobs).await).await,
+        PeerRequest::Residents => respond::<call::Residents>(reply, &local.residents().await).await,
+        PeerRequest::Metrics => respond::<call::Metrics>(reply, &local.metrics().await).await,
+        PeerRequest::Audit(query) => {
+            respond::<call::Audit>(reply, &local.audit.read(query).await).await
+        }
         PeerRequest::ApiAddresses => {
             let api = local.api.clone();
-            respond(
+            respond::<call::ApiAddresses>(
                 reply,
                 &local.read(move |engine| api.for_clients(engine)).await,
             )
             .await;
         }
         PeerRequest::WhyAt { task, at_ms } => {
-            respond(reply, &local.why_at(task, at_ms).await).await
+            respond::<call::WhyAt>(reply, &local.why_at(task, at_ms).await).await
         }
-        PeerRequest::Submit(spec) => respond(reply, &local.submit(*spec).await).await,
+        PeerRequest::Submit(spec) => {
+            respond::<call::Submit>(reply, &local.submit(*spec).await).await
+        }
         PeerRequest::Change { job, change } => {
-            respond(reply, &local.change(job, change).await).await;
+            respond::<call::Change>(reply, &local.change(job, change).await).await;
         }
-        PeerRequest::Start(job) => respond(reply, &local.start(job).await).await,
+        PeerRequest::Start(job) => respond::<call::Start>(reply, &local.start(job).await).await,
         PeerRequest::Offers(job, query) => {
-            respond(reply, &offers(&local.handle, local.clock, job, query).await).await;
+            respond::<call::Offers>(reply, &offers(&local.handle, local.clock, job, query).await)
+                .await;
         }
-        PeerRequest::Trigger(job) => respond(reply, &local.trigger(job).await).await,
+        PeerRequest::Trigger(job) => {
+            respond::<call::Trigger>(reply, &local.trigger(job).await).await
+        }
         PeerRequest::ExecInput { session, input } => {
-            respond(reply, &local.sessions.send_input(session, input).await).await;
+            respond::<call::ExecInput>(reply, &local.sessions.send_input(session, input).await)
+                .await;
         }
         PeerRequest::Volume(VolumeRequest::Use(volume)) => {
-            respond(reply, &local.volume_use(volume).await).await;
+            respond::<super::volumes::Use>(reply, &local.volume_use(volume).await).await;
         }
         PeerRequest::Volume(VolumeRequest::Status) => {
-            respond(reply, &local.local_volumes().await).await
+            respond::<super::volume_status::Status>(reply, &local.local_volumes().await).await
         }
         PeerRequest::Volume(VolumeRequest::RemoveLeftovers(volume)) => {
-            respond(reply, &local.remove_leftovers(&volume).await).await;
+            respond::<call::RemoveLeftovers>(reply, &local.remove_leftovers(&volume).await).await;
         }
         PeerRequest::Volume(VolumeRequest::Promote { volume, older }) => {
-            respond(reply, &local.promote_volume(volume, older).await).await;
+            respond::<call::Promote>(reply, &local.promote_volume(volume, older).await).await;
         }
         PeerRequest::Volume(VolumeRequest::Adopt { volume, force }) => {
-            respond(reply, &local.adopt_volume(volume, force).await).await;
+            respond::<call::Adopt>(reply, &local.adopt_volume(volume, force).await).await;
         }
         PeerRequest::Volume(VolumeRequest::Remove(volume)) => {
-            respond(reply, &local.remove_volume(volume).await).await;
+            respond::<call::Remove>(reply, &local.remove_volume(volume).await).await;
         }
         PeerRequest::Volume(VolumeRequest::Copy { volume, to, moves }) => {
             let progress = local.copy_volume(volume, to, moves).await;
             let failed = |error| Box::pin(stream::iter([Err(error)])) as ItemStream<_>;
-            respond_with_stream(reply, progress.unwrap_or_else(failed)).await;
+            respond_with_stream::<call::Copy, _>(reply, progress.unwrap_or_else(failed)).await;
         }
-        PeerRequest::Snapshot => respond(reply, &local.snapshot_part().await).await,
-        PeerRequest::Projects => respond(reply, &local.read(sharing::projects).await).await,
-        PeerRequest::Allocations => respond(reply, &local.read(sharing::allocations).await).await,
-        PeerRequest::Rebalance(job) => respond(reply, &local.rebalance(job).await).await,
-        PeerRequest::Performance(job) => respond(reply, &local.performance(job).await).await,
-        PeerRequest::Wake(job) => respond(reply, &local.sizing(Wake(job)).await).await,
-        PeerRequest::Unpin(job) => respond(reply, &local.sizing(Unpin(job)).await).await,
+        PeerRequest::Snapshot => {
+            respond::<call::Snapshot>(reply, &local.snapshot_part().await).await
+        }
+        PeerRequest::Projects => {
+            respond::<call::Projects>(reply, &local.read(sharing::projects).await).await
+        }
+        PeerRequest::Allocations => {
+            respond::<call::Allocations>(reply, &local.read(sharing::allocations).await).await
+        }
+        PeerRequest::Rebalance(job) => {
+            respond::<call::Rebalance>(reply, &local.rebalance(job).await).await
+        }
+        PeerRequest::Performance(job) => {
+            respond::<super::performance::Performance>(reply, &local.performance(job).await).await
+        }
+        PeerRequest::Wake(job) => {
+            respond::<call::Wake>(reply, &local.sizing(Wake(job)).await).await
+        }
+        PeerRequest::Unpin(job) => {
+            respond::<call::Unpin>(reply, &local.sizing(Unpin(job)).await).await
+        }
         PeerRequest::Retarget(job, sizing) => {
-            respond(reply, &local.sizing(Retarget(job, sizing)).await).await;
+            respond::<call::Retarget>(reply, &local.sizing(Retarget(job, sizing)).await).await;
         }
-        PeerRequest::Leave => respond(reply, &local.leave().await).await,
-        PeerRequest::MakeFaults(parts) => respond(reply, &local.faults.accept(parts)).await,
-        PeerRequest::Faults => respond(reply, &Ok(local.faults.views())).await,
-        PeerRequest::EndFaults(request) => respond(reply, &Ok(local.faults.end(request))).await,
+        PeerRequest::Leave => respond::<call::Leave>(reply, &local.leave().await).await,
+        PeerRequest::MakeFaults(parts) => {
+            respond::<call::MakeFaults>(reply, &local.faults.accept(parts)).await
+        }
+        PeerRequest::Faults => respond::<call::Faults>(reply, &Ok(local.faults.views())).await,
+        PeerRequest::EndFaults(request) => {
+            respond::<call::EndFaults>(reply, &Ok(local.faults.end(request))).await
+        }
         PeerRequest::Connect {
             task,
             epoch,
@@ -262,8 +301,11 @@ async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
 }
 
 /// Sends a complete response.
-async fn respond<T: serde::Serialize>(reply: CallReply, answer: &Result<T, ApiError>) {
-    send(reply, &codec::encode(answer)).await;
+async fn respond<C: Call<Reply: serde::Serialize>>(
+    reply: CallReply,
+    answer: &Result<C::Reply, ApiError>,
+) {
+    send(reply, &C::reply(answer)).await;
 }
 
 async fn send(mut reply: CallReply, bytes: &[u8]) {
@@ -276,7 +318,10 @@ async fn send(mut reply: CallReply, bytes: &[u8]) {
 }
 
 /// Streams a response until it ends or the caller disconnects.
-async fn respond_with_stream<T: serde::Serialize>(mut reply: CallReply, mut stream: ItemStream<T>) {
+async fn respond_with_stream<C: Call<Reply = ItemStream<T>>, T: serde::Serialize>(
+    mut reply: CallReply,
+    mut stream: C::Reply,
+) {
     loop {
         let item = tokio::select! {
             item = stream.next() => item,

@@ -5,7 +5,8 @@ use starling_api::{
     AllocationsView, Answer, ApiError, ImbalanceView, NodeRef, ProjectList, ProjectView, SetProject,
 };
 use starling_core::convert::{names, sharing, views};
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::call::{self, Call};
+use starling_core::peer::{self};
 use starling_engine::{Command, Engine, Job, JobState};
 use starling_gossip::MemberState;
 use starling_http::JobRef;
@@ -79,10 +80,10 @@ impl Cluster {
     /// as silent.
     pub(super) async fn ask_upgraded<T: DeserializeOwned>(
         &self,
-        request: &PeerRequest,
+        request: &impl Call<Reply = T>,
         protocol: u32,
     ) -> Result<Answer<T>, ApiError> {
-        let (answers, mut silent) = self.ask_all::<T>(request).await?;
+        let (answers, mut silent) = self.ask_all(request).await?;
         let outdated = self.local.read(move |it| outdated(it, protocol)).await?;
         silent.retain(|node| !outdated.contains(node));
         let items = answers.into_iter().map(|(_, answer)| answer).collect();
@@ -90,9 +91,7 @@ impl Cluster {
     }
 
     pub(super) async fn list_projects(&self) -> Result<ProjectList, ApiError> {
-        let remote = self
-            .ask_upgraded::<Vec<ProjectView>>(&PeerRequest::Projects, FIRST_PROTOCOL)
-            .await?;
+        let remote = self.ask_upgraded(&call::Projects, FIRST_PROTOCOL).await?;
         let list = move |engine: &Engine| {
             let reports = sharing::projects(engine)
                 .into_iter()
@@ -139,7 +138,7 @@ impl Cluster {
 
     pub(super) async fn list_allocations(&self) -> Result<Answer<AllocationsView>, ApiError> {
         let mut all = self
-            .ask_upgraded(&PeerRequest::Allocations, FIRST_PROTOCOL)
+            .ask_upgraded(&call::Allocations, FIRST_PROTOCOL)
             .await?;
         all.items.push(self.local.read(sharing::allocations).await?);
         all.items
@@ -156,14 +155,14 @@ impl Cluster {
             let items = match self.find(&job).await? {
                 (id, Owner::Local) => self.local.rebalance(Some(id)).await,
                 (id, Owner::Remote(node)) => {
-                    peer::ask(&self.net, node, &PeerRequest::Rebalance(Some(id))).await
+                    peer::ask(&self.net, node, &call::Rebalance(Some(id))).await
                 }
             };
             return items.map(Answer::complete);
         }
         let mut items = self.local.rebalance(None).await?;
         let remote = self
-            .ask_upgraded::<Vec<ImbalanceView>>(&PeerRequest::Rebalance(None), FIRST_PROTOCOL)
+            .ask_upgraded(&call::Rebalance(None), FIRST_PROTOCOL)
             .await?;
         items.extend(remote.items.into_iter().flatten());
         items.sort_by(|a, b| (&a.name, &a.job).cmp(&(&b.name, &b.job)));

@@ -3,7 +3,7 @@
 use starling_api::ApiError;
 use starling_api::whatif::Snapshot;
 use starling_core::handle::Unavailable;
-use starling_core::peer::PeerRequest;
+use starling_core::peer::call;
 use starling_core::snapshot::{SnapshotPart, assemble};
 
 use super::{Cluster, NodeService};
@@ -17,7 +17,7 @@ impl NodeService {
 
 impl Cluster {
     pub(super) async fn take_snapshot(&self) -> Result<Snapshot, ApiError> {
-        let (others, silent) = self.ask_all(&PeerRequest::Snapshot).await?;
+        let (others, silent) = self.ask_all(&call::Snapshot).await?;
         let mut parts = vec![self.local.snapshot_part().await?];
         parts.extend(others.into_iter().map(|(_, part)| part));
         let now = self.local.clock.now();

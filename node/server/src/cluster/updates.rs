@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use starling_api::{ApiError, Change, Changed, JobState, JobSummary, Submitted, codes};
 use starling_core::convert::{names, views};
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_engine::{Command, Engine, Reply};
 use starling_http::JobRef;
 use starling_request::spec_from_request;
@@ -141,7 +142,7 @@ impl Cluster {
         let Owner::Remote(node) = owner else {
             return self.local.submit(spec).await;
         };
-        let request = PeerRequest::Submit(Box::new(spec));
+        let request = call::Submit(Box::new(spec));
         let submitted: Submitted = peer::ask(&self.net, node, &request).await?;
         if let (true, Ok(job)) = (has_files, submitted.job.parse()) {
             // The owners fetch the files from this node, which releases them on return.
@@ -199,9 +200,7 @@ impl Cluster {
     ) -> Result<Changed, ApiError> {
         match owner {
             Owner::Local => self.local.change(job, change).await,
-            Owner::Remote(node) => {
-                peer::ask(&self.net, *node, &PeerRequest::Change { job, change }).await
-            }
+            Owner::Remote(node) => peer::ask(&self.net, *node, &call::Change { job, change }).await,
         }
     }
 }

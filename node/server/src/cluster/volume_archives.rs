@@ -4,8 +4,9 @@ use futures::StreamExt;
 use starling_api::{
     ApiError, ArchiveProgress, ExportVolume, ImportVolume, ItemStream, NodeState, VolumeView, codes,
 };
-use starling_core::peer::content::{ArchiveRequest, ContentRequest};
-use starling_core::peer::{self, PeerRequest, items};
+use starling_core::peer::call;
+use starling_core::peer::content::ArchiveRequest;
+use starling_core::peer::{self};
 use starling_engine::Engine;
 use starling_wire::volumes::is_name;
 use starling_wire::{Digest, NodeId};
@@ -105,9 +106,9 @@ impl Cluster {
             let text = format!("{name} runs a version that cannot export or import volumes");
             return Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy("upgrade that node"));
         }
-        let request = PeerRequest::Content(ContentRequest::Archive(request));
-        let progress = peer::open(&self.net, node, &request).await?;
-        Ok(until_silent(items(node, progress)))
+        let request = call::Archive(request);
+        let progress = peer::subscribe(&self.net, node, &request).await?;
+        Ok(until_silent(progress))
     }
 }
 

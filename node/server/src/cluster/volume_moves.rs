@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use starling_api::{ApiError, ItemStream, VolumeProgress, VolumeView, codes};
-use starling_core::peer::{self, PeerRequest, VolumeRequest, items};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_engine::Command;
 use starling_wire::NodeId;
 use tokio::sync::mpsc;
@@ -198,11 +199,11 @@ impl Cluster {
                 "to continue from an existing copy: `starling volume promote {name}`"
             )));
         }
-        let request = PeerRequest::Volume(VolumeRequest::Copy {
+        let request = call::Copy {
             volume: name,
             to,
             moves,
-        });
-        Ok(items(home, peer::open(&self.net, home, &request).await?))
+        };
+        peer::subscribe(&self.net, home, &request).await
     }
 }

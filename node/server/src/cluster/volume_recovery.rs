@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use starling_api::{AdoptVolume, ApiError, PromoteVolume, VolumeStatus, VolumeView, codes};
-use starling_core::peer::{self, PeerRequest, VolumeRequest};
+use starling_core::peer::call::{self, Call};
+use starling_core::peer::{self};
 use starling_engine::Command;
 use starling_http::VolumeChange;
 use starling_wire::NodeId;
@@ -171,8 +172,7 @@ impl Cluster {
         if node == parse(&self.me)? {
             return self.local.promote_volume(volume, older).await;
         }
-        self.ask_recent(node, VolumeRequest::Promote { volume, older })
-            .await
+        self.ask_recent(node, call::Promote { volume, older }).await
     }
 
     async fn adopt(&self, volume: String, request: AdoptVolume) -> Result<VolumeView, ApiError> {
@@ -185,8 +185,7 @@ impl Cluster {
         if node == parse(&self.me)? {
             return self.local.adopt_volume(volume, force).await;
         }
-        self.ask_recent(node, VolumeRequest::Adopt { volume, force })
-            .await
+        self.ask_recent(node, call::Adopt { volume, force }).await
     }
 
     /// Deletes the leftovers of a volume on all reachable nodes. Returns whether there were any.
@@ -204,7 +203,7 @@ impl Cluster {
             if *node == parse(&self.me)? {
                 self.local.remove_leftovers(volume).await?;
             } else {
-                let request = VolumeRequest::RemoveLeftovers(volume.to_owned());
+                let request = call::RemoveLeftovers(volume.to_owned());
                 self.ask_recent::<()>(*node, request).await?;
             }
         }
@@ -215,7 +214,7 @@ impl Cluster {
     async fn ask_recent<T: DeserializeOwned>(
         &self,
         node: NodeId,
-        request: VolumeRequest,
+        request: impl Call<Reply = T>,
     ) -> Result<T, ApiError> {
         let outdated = self.local.read(move |engine| {
             let fixed = engine.gossip().member(&node)?.fixed?;
@@ -226,7 +225,7 @@ impl Cluster {
             return Err(ApiError::new(codes::IMPOSSIBLE, text)
                 .with_remedy("upgrade it, or choose another node"));
         }
-        peer::ask(&self.net, node, &PeerRequest::Volume(request)).await
+        peer::ask(&self.net, node, &request).await
     }
 }
 

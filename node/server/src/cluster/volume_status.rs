@@ -7,12 +7,14 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use starling_api::{ApiError, NodeRef, VolumeCopyView, VolumeLeftover, VolumeList, VolumeStatus};
 use starling_core::convert::{views, volumes};
-use starling_core::peer::{self, PeerRequest, VolumeRequest};
+use starling_core::peer::{self, VolumeRequest};
 use starling_engine::Engine;
 use starling_wire::NodeId;
 
 use super::node_service::NodeService;
 use crate::cluster::Cluster;
+
+starling_core::calls! { VolumeRequest: pub(super) Status -> NodeVolumes; }
 
 /// One node's part of the state.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -109,14 +111,10 @@ impl NodeService {
 
 impl Cluster {
     pub(super) async fn list_volumes(&self) -> Result<VolumeList, ApiError> {
-        let request = &PeerRequest::Volume(VolumeRequest::Status);
+        let request = &Status;
         let peers = self.local.read(peers).await?.into_iter();
-        let asked = peers.map(|(node, name)| async move {
-            (
-                peer::ask::<NodeVolumes>(&self.net, node, request).await,
-                name,
-            )
-        });
+        let asked = peers
+            .map(|(node, name)| async move { (peer::ask(&self.net, node, request).await, name) });
         let (own, others) = tokio::join!(self.local.local_volumes(), join_all(asked));
         let mut list = VolumeList::default();
         let mut parts = vec![(own?, self.me.clone())];

@@ -5,12 +5,15 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use starling_api::{ApiError, NodeState, VolumeDetail, VolumeUser, VolumeView, codes};
 use starling_core::convert::volumes;
-use starling_core::peer::{self, PeerRequest, VolumeRequest};
+use starling_core::peer::call;
+use starling_core::peer::{self, VolumeRequest};
 use starling_engine::{Command, Engine};
 
 use super::job_logs::parse;
 use super::node_service::NodeService;
 use crate::cluster::Cluster;
+
+starling_core::calls! { VolumeRequest: pub(super) Use(volume: String) -> VolumeUse; }
 
 /// Maximum time to delete a volume. Tasks that need it wait meanwhile.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);
@@ -103,8 +106,8 @@ impl Cluster {
         let known = if node.id == self.me.id {
             self.local.volume_use(name.clone()).await
         } else {
-            let request = PeerRequest::Volume(VolumeRequest::Use(name.clone()));
-            peer::ask::<VolumeUse>(&self.net, home, &request).await
+            let request = Use(name.clone());
+            peer::ask(&self.net, home, &request).await
         };
         let (known, problem) = match known {
             Ok(known) => (known, None),
@@ -139,8 +142,8 @@ impl Cluster {
         if node.id == self.me.id {
             self.local.remove_volume(home.name).await?;
         } else if is_reachable(home.node_state) {
-            let request = PeerRequest::Volume(VolumeRequest::Remove(home.name));
-            peer::ask::<()>(&self.net, parse(node)?, &request).await?;
+            let request = call::Remove(home.name);
+            peer::ask(&self.net, parse(node)?, &request).await?;
         } else {
             let text = format!(
                 "{}, the home of volume {name}, is unreachable",

@@ -1,7 +1,8 @@
 //! Explanations of placements, from the acting owner or else from the members' histories.
 
 use starling_api::{ApiError, TaskState, VerdictView, WhyView, codes};
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_http::TaskRef;
 use starling_wire::TaskId;
 
@@ -12,7 +13,7 @@ impl Cluster {
         let (id, owner) = self.find_task(task).await?;
         let why = match owner {
             Owner::Local => self.local.why(id).await?,
-            Owner::Remote(node) => peer::ask(&self.net, node, &PeerRequest::Why(id)).await?,
+            Owner::Remote(node) => peer::ask(&self.net, node, &call::Why(id)).await?,
         };
         let mut why: WhyView = why.ok_or_else(|| ApiError::not_found("task", &id.to_string()))?;
         if why.state == TaskState::Starting && why.waits_for.is_none() {
@@ -67,11 +68,8 @@ impl Cluster {
 
     /// Each member's last decision about a task until `at_ms`.
     async fn recorded(&self, task: TaskId, at_ms: u64) -> Result<Vec<WhyView>, ApiError> {
-        let request = PeerRequest::WhyAt { task, at_ms };
-        let (local, remote) = tokio::join!(
-            self.local.why_at(task, at_ms),
-            self.ask_all::<Option<WhyView>>(&request)
-        );
+        let request = call::WhyAt { task, at_ms };
+        let (local, remote) = tokio::join!(self.local.why_at(task, at_ms), self.ask_all(&request));
         let remote = remote?.0.into_iter().filter_map(|(_, why)| why);
         Ok(local?.into_iter().chain(remote).collect())
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use starling_api::{ApiError, ResultsView, TaskResults, TaskView, codes};
 use starling_content::{Part, Results};
-use starling_core::peer::content::ContentRequest;
-use starling_core::peer::{PeerRequest, ask};
+use starling_core::peer::ask;
+use starling_core::peer::call;
 use starling_core::results::{Search, read_part};
 use starling_wire::{Digest, Epoch, JobId, NodeId, TaskId};
 use tokio::time::timeout;
@@ -60,9 +60,9 @@ impl Contents {
         if task.index % 2 == 1 {
             nodes.reverse();
         }
-        let request = PeerRequest::Content(ContentRequest::KeepResults(task, epoch, content));
+        let request = call::KeepResults(task, epoch, content);
         for node in nodes {
-            match timeout(WAIT_TIMEOUT, ask::<()>(&self.shared.net, node, &request)).await {
+            match timeout(WAIT_TIMEOUT, ask(&self.shared.net, node, &request)).await {
                 Ok(Err(error)) => tracing::debug!(%task, %error, "cannot copy the output files"),
                 Ok(Ok(())) | Err(_) => return,
             }

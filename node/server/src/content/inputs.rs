@@ -5,9 +5,10 @@ use std::error::Error;
 use std::future::ready;
 
 use futures::{StreamExt, stream};
-use starling_api::{JobDetail, JobSummary, TaskResults, TaskState};
+use starling_api::{JobDetail, TaskResults, TaskState};
 use starling_content::{Merge, Part, TreeFile, digest, read_tree};
-use starling_core::peer::{PeerRequest, ask};
+use starling_core::peer::ask;
+use starling_core::peer::call::{self, Call};
 use starling_trust::members::check_job_lists;
 use starling_wire::content::DEFAULT_MODE;
 use starling_wire::{Digest, JobFile, JobId, JobSpec, NodeId, TaskId};
@@ -95,8 +96,8 @@ impl Contents {
         if let Some(job) = self.shared.local.job(id, true).await?.filter(is_done) {
             return Ok(job);
         }
-        let request = PeerRequest::Job { id, tasks: true };
-        let mut answers = self.ask_others::<Option<JobDetail>>(&request).await;
+        let request = call::Job { id, tasks: true };
+        let mut answers = self.ask_others(&request).await;
         // A worker's record counts only if no admin has one.
         let (mut of_worker, mut admin_knows) = (None, false);
         while let Some((node, answer)) = answers.next().await {
@@ -111,8 +112,8 @@ impl Contents {
     }
 
     async fn newest_job(&self, project: &str, name: &str) -> Result<JobId, Problem> {
-        let request = PeerRequest::Find(name.to_owned());
-        let others = self.ask_others::<Vec<JobSummary>>(&request).await;
+        let request = call::Find(name.to_owned());
+        let others = self.ask_others(&request).await;
         let mut lists: Vec<_> = others.collect().await;
         let mut jobs = self.shared.local.find(name).await?;
         check_job_lists(
@@ -129,7 +130,7 @@ impl Contents {
     /// The answers of the other nodes as they arrive. A node that fails gives the default value.
     async fn ask_others<'a, T: serde::de::DeserializeOwned + Default + 'a>(
         &'a self,
-        request: &'a PeerRequest,
+        request: &'a impl Call<Reply = T>,
     ) -> stream::FuturesUnordered<impl Future<Output = (NodeId, T)> + 'a> {
         let net = &self.shared.net;
         let answer =

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use starling_api::{ApiError, codes};
 use starling_content::CHUNK;
+use starling_core::peer::call::{self, Call};
 use starling_core::peer::content::ContentRequest;
 use starling_net::CallReply;
 use starling_wire::{Digest, JobId, NodeId, codec};
@@ -61,15 +62,17 @@ impl Contents {
             } => self.receive_volume((volume, parts, from), &mut reply).await,
             ContentRequest::Archive(request) => self.answer_archive(request, &mut reply).await,
             ContentRequest::JobResults { job, first, last } => {
-                let found = Ok::<_, ApiError>(self.shared.results.range(job, first, last));
-                self.send(&codec::encode(&found), &mut reply).await
+                let found = Ok(self.shared.results.range(job, first, last));
+                self.send(&call::JobResults::reply(&found), &mut reply)
+                    .await
             }
             ContentRequest::KeepResults(task, epoch, content) => {
                 let kept = self.keep_results(caller, (task, epoch), content).await;
-                self.send(&codec::encode(&kept), &mut reply).await
+                self.send(&call::KeepResults::reply(&kept), &mut reply)
+                    .await
             }
             ContentRequest::Results(task) => {
-                let answer = codec::encode(&Ok::<_, ApiError>(self.local_results(task)));
+                let answer = call::Results::reply(&Ok(self.local_results(task)));
                 self.send(&answer, &mut reply).await
             }
         };

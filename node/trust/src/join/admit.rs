@@ -15,6 +15,8 @@ use tokio::time::timeout;
 
 use super::{Daemon, Membership};
 
+starling_core::calls! { PeerRequest: pub Join { proof: InviteProof, name: String } -> Result<(), Denial>; }
+
 /// Maximum number of admins that a worker asks.
 const MAX_ADMINS: usize = 3;
 /// Maximum time for an admission to reach the worker that forwarded the request.
@@ -116,7 +118,7 @@ impl Membership {
         if roster.is_admin(&self.0.me) {
             admit(&daemon.handle, proof, &name).await?;
         } else {
-            forward(daemon, &PeerRequest::Join { proof, name }).await?;
+            forward(daemon, &Join { proof, name }).await?;
         }
         let mut rosters = daemon.handle.roster();
         let listed = rosters.wait_for(|roster| roster.member(&peer).is_some());
@@ -128,12 +130,12 @@ impl Membership {
 }
 
 /// Asks admins in turn, until one admits the node or refuses it permanently.
-async fn forward(daemon: &Daemon, request: &PeerRequest) -> Result<(), Denial> {
+async fn forward(daemon: &Daemon, request: &Join) -> Result<(), Denial> {
     let admins = daemon.handle.read(live_admins).await;
     let mut denial = Denial::NoAdmin;
     for (admin, addrs) in admins.map_err(|_| Denial::Failed)? {
         daemon.net.dial(admin, addrs);
-        match ask::<Result<(), Denial>>(&daemon.net, admin, request).await {
+        match ask(&daemon.net, admin, request).await {
             Ok(Err(refused)) if !refused.is_permanent() => denial = refused,
             Ok(outcome) => return outcome,
             Err(error) => tracing::debug!(admin = %admin.short(), %error, "cannot forward a join"),

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use futures::{StreamExt as _, stream};
 use starling_api::{ApiError, ApiNode, MAX_API_NODES, codes};
 use starling_core::handle::Handle;
-use starling_core::peer::{self, PeerRequest};
+use starling_core::peer::call;
+use starling_core::peer::{self};
 use starling_engine::Engine;
 use starling_engine::trust::Roster;
 use starling_gossip::MemberState;
@@ -175,7 +176,7 @@ impl Directory {
         };
         self.set(me, addresses);
         let ask = |node| async move {
-            if let Ok(addresses) = peer::ask(&self.net, node, &PeerRequest::ApiAddresses).await {
+            if let Ok(addresses) = peer::ask(&self.net, node, &call::ApiAddresses).await {
                 self.set(node, addresses);
             }
         };
