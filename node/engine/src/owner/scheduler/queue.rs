@@ -11,6 +11,9 @@ use starling_wire::{JobId, NodeId, Time};
 
 use crate::job::QueueKey;
 
+/// One in this many rounds of a waiting job is a full search.
+const ROUNDS_PER_SEARCH: u32 = 4;
+
 /// The jobs of one priority and project, which take turns.
 pub(super) type Lane = (Priority, String);
 
@@ -58,6 +61,11 @@ impl Entry {
     /// Whether the last round left a task unplaced.
     pub(super) const fn waits(&self) -> bool {
         self.failed_rounds > 0
+    }
+
+    /// Whether a round asks hosts until one accepts. A job that waits is on their waitlists, but hosts restart and join.
+    pub(super) const fn searches(&self) -> bool {
+        self.failed_rounds.is_multiple_of(ROUNDS_PER_SEARCH)
     }
 
     /// The time since a round first left a task unplaced.

@@ -80,13 +80,11 @@ pub(super) struct Round {
 }
 
 impl Round {
-    /// Nodes where a task that this node placed holds a port that these need.
-    fn port_conflicts(&self) -> impl Iterator<Item = NodeId> {
-        let conflicts = self
-            .excluded
+    /// Whether a task that this node placed holds a port that these need. Its end wakes the job.
+    fn has_port_conflict(&self) -> bool {
+        self.excluded
             .iter()
-            .filter(|(_, why)| matches!(why, Exclusion::Unfit(Miss::Port(_))));
-        conflicts.map(|(node, _)| *node)
+            .any(|(_, why)| matches!(why, Exclusion::Unfit(Miss::Port(_))))
     }
 
     /// The conflicting port that a node reported, or 0.
@@ -449,13 +447,8 @@ impl Placer<'_> {
         let Some(next) = left.unwrap_or_default().first() else {
             return false;
         };
-        // A job that already waits has joined the waitlists of the hosts that it asked before.
-        let is_new = self
-            .scheduler
-            .queue
-            .get(&job.queue_key())
-            .is_some_and(|entry| !entry.waits());
-        let searches = job.needs_host() && is_new;
+        let entry = self.scheduler.queue.get(&job.queue_key());
+        let searches = job.needs_host() && entry.is_some_and(|entry| entry.searches());
         let most = if searches { MAX_HOST_PROBES } else { MAX_ASKED };
         if !round.is_asked || round.asked.len() >= most.max(round.plan.probes * MAX_PROBE_FACTOR) {
             return false;
@@ -507,7 +500,7 @@ impl Placer<'_> {
         let (demand, needs_host) = (job.demand(), job.needs_host());
         let text = if round.plan.candidates.is_empty() && job.batch.avoids_any(ctx.now) {
             "a node that its framework has not declined".to_owned()
-        } else if round.plan.candidates.is_empty() && round.port_conflicts().next().is_none() {
+        } else if round.plan.candidates.is_empty() && !round.has_port_conflict() {
             explain::describe_node(&job.spec).to_owned()
         } else if round.delayed_until.is_some() {
             explain::FASTER_NODE.to_owned()
@@ -539,10 +532,9 @@ impl Placer<'_> {
         };
         let most = (blocked.count * WAITLISTS).max(least).min(MAX_WAITLISTS);
         let candidates = round.plan.candidates.iter().map(|ranked| ranked.node);
-        let earlier = blocked.asked.into_iter();
-        let others = earlier.chain(round.port_conflicts());
+
         self.join_waitlists(
-            candidates.chain(others).take(most),
+            candidates.chain(blocked.asked).take(most),
             &demand,
             blocked.count,
             ctx,
