@@ -16,6 +16,8 @@ pub(crate) trait Row: Clone + PartialEq + Serialize {
     const CAPACITY: usize;
     /// Maximum number of rows in one message.
     const PER_MESSAGE: usize;
+    /// Maximum number of peers to which a received row is forwarded.
+    const FANOUT: usize = usize::MAX;
 
     fn key(&self) -> Self::Key;
     /// Combines two rows with the same key. It is commutative, associative and idempotent.

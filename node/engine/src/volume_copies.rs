@@ -312,6 +312,8 @@ impl Row for VolumeCopy {
     const SINCE: u32 = 4;
     const CAPACITY: usize = 16_384;
     const PER_MESSAGE: usize = MAX_COPIES_PER_MESSAGE;
+    // Each copy changes a row, so a flood would cost a frame on every link each time.
+    const FANOUT: usize = 4;
 
     fn key(&self) -> Self::Key {
         (self.volume.clone(), self.node)

@@ -158,7 +158,11 @@ impl Engine {
         now: Time,
         fx: &mut Effects,
     ) {
-        for peer in self.gossip_targets(from, R::SINCE) {
+        let mut peers = self.gossip_targets(from, R::SINCE);
+        if from.is_some() && peers.len() > R::FANOUT {
+            peers = peers.into_iter().sample(&mut self.rng, R::FANOUT);
+        }
+        for peer in peers {
             self.send_rows(rows, peer, now, fx);
         }
     }
