@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use starling_engine::{Command, Target};
 use starling_gossip::{LINK_LABEL, METERED, SITE_LABEL};
+use starling_placement::{Capability, Priority};
 use starling_sim::sim::{Options, World};
+use starling_wire::Message;
+use starling_wire::jobs::JobMessage;
 use starling_wire::{JobId, JobSpec, NodeId, Restart};
 
 use crate::common::starts;
@@ -130,4 +133,64 @@ fn a_successor_without_a_route_to_a_host_starts_no_second_instance() {
         assert_stoppable(&mut world, job, owners[1], host);
     }
     assert!(unrouted > 0);
+}
+
+/// Five nodes that support sharing. The first is at another site.
+fn two_sites(seed: u64) -> (World, Vec<NodeId>) {
+    let mut options = Options::new(5);
+    for machine in &mut options.machines {
+        machine.labels.push((
+            Capability::SHARING.label.into(),
+            Capability::SHARING.value.into(),
+        ));
+    }
+    remote(seed, options, 60)
+}
+
+#[test]
+fn gangs_and_jobs_that_only_hosts_can_judge_stay_at_the_site() {
+    let kinds: [fn(&mut JobSpec); 3] = [
+        |spec| spec.sharing.gang = true,
+        |spec| spec.sharing.priority = Some(Priority::BestEffort),
+        |spec| spec.sharing.apart = vec!["other".into()],
+    ];
+    for (kind, change) in kinds.into_iter().enumerate() {
+        for seed in 0..4 {
+            let ((mut world, nodes), mut spec) = (two_sites(seed), batch(6));
+            change(&mut spec);
+            assert!(
+                !place(&mut world, nodes[1], spec).contains(&nodes[0]),
+                "kind {kind}, seed {seed}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_job_that_all_local_hosts_refuse_uses_another_site_at_once() {
+    let (mut world, nodes) = two_sites(1);
+    let (mut db, mut report) = (lasting(pinned("n0")), batch(1));
+    (db.name, report.sharing.near) = ("db".into(), vec!["db".into()]);
+    place(&mut world, nodes[1], db);
+    assert_eq!(place(&mut world, nodes[1], report), [nodes[0]].into());
+}
+
+#[test]
+fn a_gang_that_is_too_large_for_its_site_uses_another() {
+    let ((mut world, nodes), mut spec) = (two_sites(1), batch(5));
+    (spec.sharing.gang, spec.need.cpu) = (true, 3_000);
+    assert_eq!(place(&mut world, nodes[1], spec).len(), 5);
+}
+
+#[test]
+fn a_remote_member_does_not_disable_scouts() {
+    let (mut world, nodes) = two_sites(1);
+    // Only a placement through a scout can succeed.
+    world.loses = Some(Box::new(|_, _, message| {
+        matches!(
+            message,
+            Message::Jobs(JobMessage::Probe { .. } | JobMessage::Room { .. })
+        )
+    }));
+    assert_eq!(place(&mut world, nodes[1], pinned("n2")), [nodes[2]].into());
 }

@@ -59,7 +59,7 @@ impl Run<'_> {
             (self.world.started.len(), self.world.events.len());
         for (machine, task, runs) in self.world.processes() {
             if runs.is_fetching(self.world.now()) {
-                verdicts.push(("status", self.early_status(machine, task, runs).into()));
+                verdicts.push(("status", self.early_status(machine, task, runs)));
             }
             if !runs.spec.volume_copies.is_empty() {
                 verdicts.push(("volume-age", self.outdated_data(machine, runs).into()));
@@ -117,17 +117,29 @@ impl Run<'_> {
     }
 
     /// No owner shows a task as running before its process has started.
-    fn early_status(&self, machine: &Machine, id: TaskId, runs: &Runs) -> Option<String> {
-        let (owner, _) = self.world.records(id.job).find(|(_, job)| {
+    fn early_status(&self, machine: &Machine, id: TaskId, runs: &Runs) -> Verdict {
+        let starts = self.world.starts.get(&id).into_iter().flatten();
+        let mut here = starts.filter(|(_, node)| *node == machine.node).rev();
+        if here
+            .nth(1)
+            .is_some_and(|(at, _)| self.world.was_killed(&[machine.node], *at))
+        {
+            return Verdict::Excused("its owner may still show the run before a crash");
+        }
+        let early = self.world.records(id.job).find(|(_, job)| {
             job.task(id.index).is_some_and(|task| {
                 (task.state, task.node, task.epoch)
                     == (TaskState::Running, Some(machine.node), runs.epoch)
             })
-        })?;
-        Some(format!(
-            "{owner:?} shows {}.{} as running before its process has started",
-            runs.spec.name, id.index
-        ))
+        });
+        early
+            .map(|(owner, _)| {
+                format!(
+                    "{owner:?} shows {}.{} as running before its process has started",
+                    runs.spec.name, id.index
+                )
+            })
+            .into()
     }
 
     /// A task does not continue from a backup while a newer copy exists.

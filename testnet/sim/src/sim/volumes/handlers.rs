@@ -16,7 +16,10 @@ use crate::sim::world::World;
 impl Machine {
     /// Tasks write to their volumes as long as they run.
     pub(in crate::sim) fn write_volumes(&mut self, now: Time) {
-        let running = self.tasks.values().filter(|runs| runs.ended.is_none());
+        let running = self
+            .tasks
+            .values()
+            .filter(|runs| runs.ended.is_none() && !runs.is_fetching(now));
         for name in running.flat_map(|runs| &runs.volumes) {
             self.volumes.written.insert(name.clone(), now);
             if let Some(dir) = self.volumes.disk.get_mut(name) {

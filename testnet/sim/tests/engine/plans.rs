@@ -1,0 +1,98 @@
+//! The composed fuzzer, and the shrunk plans of the faults that it has found.
+
+use std::path::{Path, PathBuf};
+
+use starling_sim::fuzz::mixed::{Plan, Strictness};
+
+fn plans(dir: &str) -> Vec<(PathBuf, Plan)> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/engine")
+        .join(dir);
+    let files = dir.read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let read = |path: PathBuf| {
+        (
+            path.clone(),
+            std::fs::read_to_string(path).unwrap().parse().unwrap(),
+        )
+    };
+    let plans: Vec<_> = files.filter(|path| path.is_file()).map(read).collect();
+    assert!(!plans.is_empty());
+    plans
+}
+
+/// The plan with several timings, so that a change of the engine does not hide its fault.
+fn timings(plan: &Plan) -> impl Iterator<Item = Plan> {
+    (0..6).map(|offset| {
+        let mut plan = plan.clone();
+        plan.seed += offset;
+        plan
+    })
+}
+
+#[test]
+fn the_plans_of_fixed_faults_pass() {
+    let mut failures = Vec::new();
+    for (path, plan) in plans("plans") {
+        let failure = timings(&plan)
+            .find_map(|plan| Some((plan.seed, plan.check(Strictness::Strict).err()?)));
+        failures.extend(failure.map(|(seed, it)| format!("{}, seed {seed}: {it}", path.display())));
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// Each file is named after the oracle that rejects it. Move it up when its fault is fixed.
+#[test]
+fn open_faults_are_detected_and_deferred() {
+    for (path, plan) in plans("plans/open") {
+        let found =
+            timings(&plan).find_map(|plan| Some((plan.check(Strictness::Strict).err()?, plan)));
+        let (failure, plan) = found.unwrap_or_else(|| panic!("{} passes", path.display()));
+        assert_eq!(path.file_stem().unwrap(), failure.oracle);
+        plan.check(Strictness::Deferring).unwrap();
+    }
+}
+
+#[test]
+fn all_features_work_together() {
+    for seed in crate::seeds::seeds(40) {
+        if let Err(failure) = Plan::generate(seed).check(Strictness::Deferring) {
+            panic!("mixed, seed {seed}: {failure}");
+        }
+    }
+}
+
+#[test]
+fn a_printed_plan_is_read_back() {
+    for plan in (0..300).map(Plan::generate) {
+        assert_eq!(plan.to_string().parse(), Ok(plan));
+    }
+}
+
+#[test]
+fn an_invalid_step_is_refused_with_its_line() {
+    for (step, problem) in [
+        ("explode n0", "unknown step `explode`"),
+        ("crash n3", "there is no n3 among 3 nodes"),
+        ("crash", "expected `crash N`"),
+        ("crash n0 twice", "`crash` has no option `twice`"),
+        (
+            "loss percent=200",
+            "`percent=200` does not match `percent=1..20`",
+        ),
+    ] {
+        let error = format!("nodes 3\n{step}").parse::<Plan>().unwrap_err();
+        assert_eq!(error.to_string(), format!("line 2: {problem}"));
+    }
+}
+
+#[test]
+fn shrinking_removes_what_a_failure_does_not_need() {
+    let text = "zones count=2\nservice j0 n0 count=1 cpu=100 at-most-once project=1\nwait ms=3000\ncordon n2\nupdate j0 n0";
+    let plan: Plan = text.parse().unwrap();
+    let failure = plan.check(Strictness::Strict).unwrap_err();
+    let (plan, _) = plan.shrink(failure, Strictness::Strict, &|| false);
+    assert_eq!(
+        plan.to_string(),
+        "seed 0\nnodes 1\nservice j0 n0 count=1 cpu=100 at-most-once\nwait ms=3000\nupdate j0 n0\n"
+    );
+}
