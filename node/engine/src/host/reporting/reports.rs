@@ -167,7 +167,14 @@ impl Host {
     }
 
     /// Reports all of an owner's allocations when it joins or is reachable again.
-    pub(crate) fn owner_alive(&mut self, owner: NodeId, _ctx: &mut Ctx<'_>) {
+    pub(crate) fn owner_alive(&mut self, owner: NodeId, ctx: &mut Ctx<'_>) {
+        // An owner may have failed while none of its successors was reachable.
+        let is_gone = |owner: &NodeId| {
+            ctx.gossip.has_left(owner) || ctx.gossip.state(owner).is_some_and(|it| !it.is_live())
+        };
+        for owner in self.held.owners().filter(is_gone).collect::<Vec<_>>() {
+            self.owner_gone(owner, ctx);
+        }
         self.reporting.on_owner_alive(owner, &self.jobs);
         for (task, held) in &mut self.held {
             if held.owner() == owner && *held.stage() != Stage::Starting {

@@ -138,11 +138,22 @@ impl Host {
 
     /// Routes the reports for a departed owner's jobs to the next owner in order.
     pub(crate) fn owner_gone(&mut self, node: NodeId, ctx: &mut Ctx<'_>) {
+        // A route may be about to appear. An unanswered report is routed again.
+        let any_live = |job| {
+            self.jobs
+                .get(&job)?
+                .owners
+                .iter()
+                .find(|it| ctx.is_alive(it))
+                .copied()
+        };
         let mut successors: BTreeMap<JobId, NodeId> = BTreeMap::new();
         for (task, held) in &self.held {
             if held.owner() == node
                 && !successors.contains_key(&task.job)
-                && let Some(successor) = self.first_reachable_owner(task.job, ctx)
+                && let Some(successor) = self
+                    .first_reachable_owner(task.job, ctx)
+                    .or_else(|| any_live(task.job))
             {
                 successors.insert(task.job, successor);
             }
