@@ -34,7 +34,8 @@ impl Gossip {
         addr: String,
         out: &mut Vec<Output>,
     ) {
-        if self.view.state(&node) == Some(MemberState::Left) || !self.add_address(node, addr) {
+        let has_left = self.view.state(&node) == Some(MemberState::Left);
+        if (has_left && !self.awaits_return(&node)) || !self.add_address(node, addr) {
             return;
         }
         self.schedule_address_save(now);

@@ -285,13 +285,10 @@ impl Gossip {
                 self.links.address_book.contains_key(node)
                     && (self.is_chosen(node) || self.links.begun() < MIN_SEED_LINKS)
             }
-            // A public node that returns after a shutdown cannot dial a node behind NAT.
+            // A removal deletes the addresses, and `starling join` adds them again.
             Some(MemberState::Left) => {
-                let fixed = self.member(node).and_then(|member| member.fixed);
-                fixed.is_some_and(is_public)
-                    && !is_public(self.my_fixed())
-                    && !self.is_removed(node)
-                    && self.roster.is_member(node)
+                self.awaits_return(node)
+                    && (!self.is_removed(node) || self.links.address_book.contains_key(node))
             }
             Some(MemberState::Dead) => {
                 // With very many dead members, only a fixed number is dialled.
@@ -304,6 +301,12 @@ impl Gossip {
                     || self.detect.watch.contains(node)
             }
         }
+    }
+
+    /// Whether a node that has left must be dialled. If it is public, it cannot dial this one behind NAT when it returns.
+    pub(crate) fn awaits_return(&self, node: &NodeId) -> bool {
+        let fixed = self.view.get(node).and_then(|entry| self.fixed_of(entry));
+        fixed.is_some_and(is_public) && !is_public(self.my_fixed()) && self.roster.is_member(node)
     }
 
     /// Whether an address book entry is always dialled. Each node selects a different subset.

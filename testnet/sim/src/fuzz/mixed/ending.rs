@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_engine::{Command, Engine, JobState, Target};
+use starling_engine::{Command, Engine, Input, JobState, Target};
 use starling_placement::Amounts;
 
 use super::job;
@@ -25,6 +25,7 @@ impl Run<'_> {
             self.heal();
             self.wait(seconds * SECOND)?;
         }
+        self.join_removed();
         self.settle(|run| vec![("views", run.views())])?;
         for step in self.plan.steps.iter().filter(|step| step.verb == "quota") {
             for node in &self.cluster.nodes[..self.plan.nodes] {
@@ -59,6 +60,23 @@ impl Run<'_> {
         self.settle_with(Self::stop_all, |run| {
             vec![("leaks", run.leaks()), ("tables", run.tables())]
         })
+    }
+
+    /// A removed node returns by dialling a member. If that is behind NAT, the user has to run `starling join` there.
+    fn join_removed(&mut self) {
+        let named = |verb| {
+            let slots = (0..self.plan.nodes).filter(|slot| self.plan.about(verb, *slot).is_some());
+            slots
+                .map(|slot| self.cluster.nodes[slot])
+                .collect::<Vec<_>>()
+        };
+        for hidden in named("nat") {
+            for peer in named("remove") {
+                for addr in self.world.machines[&peer].fixed.addrs.clone() {
+                    self.world.input(hidden, Input::Discovered { peer, addr });
+                }
+            }
+        }
     }
 
     /// Waits until no oracle objects.

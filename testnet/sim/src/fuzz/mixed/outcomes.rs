@@ -35,10 +35,16 @@ impl Run<'_> {
         };
         let is_stored = |id: &JobId| self.world.live().any(|machine| machine.stores(*id));
         let is_lost = self.may_be_lost(job) && !job.ids.iter().all(|(id, _)| is_stored(id));
+        let lacks_quorum =
+            job.ids.len() > 1 && self.destroyed.len() > 1 && self.world.live().count() == 1;
         for (_, verdict) in &mut verdicts {
             match verdict {
                 Verdict::Violated(_) if is_lost => {
                     *verdict = Verdict::Excused("all disks with its record were destroyed")
+                }
+                Verdict::Violated(_) if lacks_quorum => {
+                    *verdict =
+                        Verdict::Excused("an update has lost two of its three owners for good")
                 }
                 Verdict::Violated(problem) => {
                     *problem = format!("{} {problem}{}", job.spec.name, self.describe(job))
