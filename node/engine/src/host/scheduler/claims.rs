@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use starling_placement::{Admission, Capacity, NodeFacts, Priority, Rejection};
+use starling_wire::Restart;
 use starling_wire::job::Partition;
 use starling_wire::jobs::{JobMessage, MAX_TASKS, Refusal};
 use starling_wire::replicas::MAX_OWNERS;
@@ -266,7 +267,13 @@ impl Host {
             ..
         } = *claim;
         if !self.jobs.contains(&task.job) {
-            ctx.fx.saves.push(saved::save_spec(task.job, spec).lazy());
+            // A task outlives a crash of the daemon. Without the spec, its name, ports and volumes would be unknown.
+            let save = saved::save_spec(task.job, spec);
+            ctx.fx.saves.push(if spec.restart == Restart::Always {
+                save
+            } else {
+                save.lazy()
+            });
         }
         invariant!(
             self.held.get(&task).is_none(),
