@@ -9,6 +9,7 @@ pub mod names;
 pub mod partitions;
 pub mod performance;
 pub mod presence;
+pub mod refusal;
 pub mod runs;
 pub mod sharing;
 mod updates;

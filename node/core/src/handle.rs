@@ -13,6 +13,7 @@ use starling_gossip::Seed;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::clock::Dates;
+use crate::convert::refusal::refused;
 use crate::history::{History, Record};
 use crate::latency::Latency;
 use crate::traces::Tracer;
@@ -83,6 +84,11 @@ impl Handle {
     ) -> Result<Result<Reply, CommandError>, Unavailable> {
         let (sender, receiver) = oneshot::channel();
         self.ask(Request::Command(command, sender), receiver).await
+    }
+
+    /// Like [`Handle::command`], with a refusal as an API error.
+    pub async fn execute(&self, command: Command) -> Result<Reply, ApiError> {
+        self.command(command).await?.map_err(refused)
     }
 
     /// Runs a closure on the engine's state.

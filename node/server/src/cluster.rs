@@ -19,7 +19,6 @@ mod membership;
 mod metrics;
 mod node_service;
 mod performance;
-mod refusal;
 mod runs;
 mod secrets;
 mod serve;

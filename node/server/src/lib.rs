@@ -12,3 +12,4 @@ pub mod faults;
 pub mod node;
 pub mod notify;
 pub mod reload;
+pub mod volumes;

@@ -16,7 +16,5 @@ pub mod sensors;
 pub mod storage;
 mod task_changes;
 pub mod task_rules;
-pub mod volume_data;
-mod volume_dirs;
 
 pub use journal::Journal;

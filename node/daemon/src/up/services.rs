@@ -29,8 +29,9 @@ use starling_server::node::links::Links;
 use starling_server::node::readiness::check;
 use starling_server::node::scrape::scrape;
 use starling_server::node::storage::Storage;
-use starling_server::node::volume_data::VolumeData;
 use starling_server::notify;
+use starling_server::volumes::VolumeTransfers;
+use starling_server::volumes::data::VolumeData;
 use starling_services as services;
 use starling_store::Store;
 use starling_trust::audit::Audit;
@@ -111,6 +112,23 @@ pub(super) async fn run(
         audit: audit.clone(),
     };
     let secrets = Secrets::open(data.path(), secrets, &running).map_err(failed)?;
+    let contents = Contents::new(
+        files,
+        &data.path().join("results"),
+        executor.containers().clone(),
+        handle.clone(),
+        net.clone(),
+        (me.clone(), clock),
+        (args.transfer_rate, timeouts.fetch, rules.images()),
+    );
+    let contents = contents.map_err(failed)?;
+    let volumes = VolumeTransfers {
+        me: me.clone(),
+        handle: handle.clone(),
+        executor: executor.clone(),
+        contents: contents.clone(),
+        data: VolumeData::new(rules.volumes(), executor.clone()),
+    };
     let local = NodeService {
         audit: audit.clone(),
         api: ApiAddress {
@@ -125,26 +143,18 @@ pub(super) async fn run(
         pids: executor.task_pids(),
         faults: faults.clone(),
         sessions: Sessions::new(executor.clone(), !args.no_exec),
-        volumes: VolumeData::new(rules.volumes(), executor.clone()),
+        volumes: volumes.data.clone(),
+        volume_transfers: volumes.clone(),
+        contents: contents.clone(),
         services: directory.clone(),
-        secrets,
+        secrets: secrets.clone(),
         ingress: doors
             .as_ref()
             .map(|doors| doors.ingress.clone())
             .unwrap_or_default(),
     };
-    let contents = Contents::new(
-        files,
-        &data.path().join("results"),
-        executor.clone(),
-        local.clone(),
-        net.clone(),
-        (me.clone(), clock),
-        (args.transfer_rate, timeouts.fetch, rules.images()),
-    );
-    let contents = contents.map_err(failed)?;
     executor.containers().bring_by(contents.members());
-    let stage = Stage::open(contents.clone(), executor.clone(), &running);
+    let stage = Stage::open(contents.clone(), executor.clone(), secrets, &running);
     let (stage, stage_events) = stage.map_err(failed)?;
     stage.catch_up(&engine).await;
     let cluster = Cluster {
@@ -183,7 +193,7 @@ pub(super) async fn run(
         exec_events,
         stage,
         stage_events,
-        contents: contents.clone(),
+        volumes,
         volume_events: mpsc::channel(VOLUME_EVENTS),
         scraped,
         sensors,
@@ -327,7 +337,7 @@ impl Services {
             tokio::spawn(local.secrets.clone().maintain()),
             tokio::spawn(keep(contents.clone())),
             tokio::spawn(keep_images(contents.clone())),
-            tokio::spawn(serve(local, contents, calls)),
+            tokio::spawn(serve(local, calls)),
         ];
         let others = looking.into_iter().chain(others).collect();
         let visited = cluster.local.for_ingress();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use starling_api::{ApiError, JobState, OfferAnswered, OfferQuery, Offers, Retried, codes};
 use starling_content::Hold;
 use starling_core::batch::{self, BatchRequest, OfferId};
+use starling_core::convert::refusal::refused;
 use starling_core::peer::call;
 use starling_core::peer::{self};
 use starling_engine::{Command, CommandError, Engine, Reply};
@@ -15,7 +16,6 @@ use starling_wire::{Epoch, JobFile, JobId, NodeId, TaskId};
 
 use super::lifecycle::name_of;
 use super::node_service::NodeService;
-use super::refusal::refused;
 use super::{Cluster, Owner};
 use crate::content::{Contents, Label};
 

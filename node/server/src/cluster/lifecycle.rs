@@ -7,6 +7,7 @@ use starling_api::{
     UpdateState, codes,
 };
 use starling_core::convert::names;
+use starling_core::convert::refusal::refused;
 use starling_core::peer::call;
 use starling_core::peer::{self};
 use starling_engine::{Command, CommandError, Engine, Reply};
@@ -15,7 +16,6 @@ use starling_request::spec_from_request;
 use starling_wire::{JobId, JobSpec};
 
 use super::node_service::NodeService;
-use super::refusal::refused;
 use super::updates::FILE_TRANSFER_TIMEOUT;
 use super::{Cluster, Owner};
 use crate::content::{FetchError, Label};

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use starling_api::{ApiError, NodeRef, TrustChange, TrustChanged, resolve_node};
+use starling_core::convert::refusal::refused;
 use starling_core::convert::views;
 use starling_core::peer::call;
 use starling_core::peer::{self};
@@ -14,7 +15,6 @@ use starling_wire::NodeId;
 use super::Cluster;
 use super::job_logs::parse;
 use super::lifecycle::impossible;
-use super::refusal::refused;
 
 /// Time for a node's announcement that it has left to arrive.
 const DEPARTURE_DELAY: Duration = Duration::from_millis(500);

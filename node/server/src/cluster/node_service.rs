@@ -21,10 +21,11 @@ use tokio_stream::wrappers::BroadcastStream;
 
 use super::exec::Sessions;
 use super::metrics;
-use crate::cluster::refusal::refused;
+use crate::content::Contents;
 use crate::faults::Faults;
 use crate::node::pressure::SharedPressure;
-use crate::node::volume_data::VolumeData;
+use crate::volumes::VolumeTransfers;
+use crate::volumes::data::VolumeData;
 
 /// Serves requests about this node, from local clients and from other nodes.
 #[derive(Clone)]
@@ -44,6 +45,8 @@ pub struct NodeService {
     pub sessions: Sessions,
     /// The data of this node's named volumes.
     pub volumes: VolumeData,
+    pub volume_transfers: VolumeTransfers,
+    pub contents: Contents,
     /// The service directory.
     pub services: Directory,
     /// The ingress for external clients.
@@ -81,7 +84,7 @@ impl NodeService {
     }
 
     pub(crate) async fn command(&self, command: Command) -> Result<Reply, ApiError> {
-        self.handle.command(command).await?.map_err(refused)
+        self.handle.execute(command).await
     }
 
     /// The retained events, followed by new ones if `follow` is set. The subscription is active on return. If

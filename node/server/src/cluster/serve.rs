@@ -25,7 +25,6 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 
 use super::node_service::NodeService;
-use crate::content::Contents;
 use starling_core::convert::partitions::{self, PartitionReport};
 
 /// Maximum size of a request in bytes.
@@ -38,12 +37,11 @@ const PIECE: usize = 256 * 1024;
 /// Serves calls until the channel closes. Each runs in its own Tokio task; the network layer limits their number.
 pub fn serve(
     local: NodeService,
-    contents: Contents,
     mut calls: mpsc::Receiver<IncomingCall>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         while let Some(call) = calls.recv().await {
-            let (local, contents) = (local.clone(), contents.clone());
+            let local = local.clone();
             tokio::spawn(async move {
                 let mut reply = call.reply;
                 match codec::decode_shared::<PeerRequest>(&call.request, MAX_REQUEST) {
@@ -54,7 +52,7 @@ pub fn serve(
                         let _ =
                             tokio::time::timeout(FAULT_SILENCE_TIMEOUT, reply.caller_gone()).await;
                     }
-                    Ok(request) => authorise(&local, &contents, call.from, request, reply).await,
+                    Ok(request) => authorise(&local, call.from, request, reply).await,
                     Err(error) => {
                         tracing::debug!(from = %call.from.short(), %error, "cannot decode a peer request");
                         let error = ApiError::new(
@@ -70,18 +68,12 @@ pub fn serve(
 }
 
 /// Serves a request for as long as the caller is permitted to make it.
-async fn authorise(
-    local: &NodeService,
-    contents: &Contents,
-    from: NodeId,
-    request: PeerRequest,
-    reply: CallReply,
-) {
+async fn authorise(local: &NodeService, from: NodeId, request: PeerRequest, reply: CallReply) {
     let volumes = local.volumes.clone();
     let is_sending = move |volume: &str| volumes.transfer(volume, from).is_some();
     match Permit::new(&local.handle, from, &request, is_sending).await {
         Ok(permit) => tokio::select! {
-            () = dispatch(local, contents, (from, permit.access), request, reply) => {}
+            () = dispatch(local, (from, permit.access), request, reply) => {}
             () = permit.clone().revoked() => {}
         },
         // A chunk list has no error format. An empty one makes the caller try another node.
@@ -98,18 +90,28 @@ async fn authorise(
 /// Serves the requests that need the content store, or whose response depends on the caller.
 async fn dispatch(
     local: &NodeService,
-    contents: &Contents,
     (from, access): (NodeId, Access),
     request: PeerRequest,
     reply: CallReply,
 ) {
-    let is_full = access == Access::Full;
+    let (contents, is_full) = (&local.contents, access == Access::Full);
     match request {
         // The cache may still have a volume's earlier copies, whose names every node knows.
         PeerRequest::Content(ContentRequest::List(name))
             if !is_full && !contents.store().is_in_use(name) =>
         {
             let _ = reply.finish().await;
+        }
+        PeerRequest::Content(ContentRequest::Keep {
+            volume,
+            parts,
+            from,
+        }) => {
+            let copy = (volume, parts, from);
+            local.volume_transfers.receive_volume(copy, reply).await;
+        }
+        PeerRequest::Content(ContentRequest::Archive(request)) => {
+            local.volume_transfers.answer_archive(request, reply).await;
         }
         PeerRequest::Content(request) => contents.answer(from, request, reply).await,
         PeerRequest::Ingress(request) => {

@@ -13,7 +13,7 @@ use starling_wire::{Digest, NodeId};
 
 use super::job_logs::parse;
 use crate::cluster::Cluster;
-use crate::content::until_silent;
+use crate::volumes::until_silent;
 
 /// The first protocol version with export and import.
 const FIRST_PROTOCOL: u32 = 7;
@@ -51,7 +51,7 @@ impl Cluster {
         let progress = self
             .archive_on(node, ArchiveRequest::Export { volume, kind })
             .await?;
-        Ok(self.contents.fetch_archive(node, progress))
+        Ok(self.local.volume_transfers.fetch_archive(node, progress))
     }
 
     pub(super) async fn import_archive(
@@ -96,7 +96,7 @@ impl Cluster {
         request: ArchiveRequest,
     ) -> Result<ItemStream<ArchiveProgress>, ApiError> {
         if node == parse(&self.me)? {
-            return Ok(self.contents.archive(request));
+            return Ok(self.local.volume_transfers.archive(request));
         }
         let outdated = move |engine: &Engine| {
             let fixed = engine.gossip().member(&node)?.fixed?;

@@ -16,7 +16,7 @@ use super::job_logs::parse;
 use super::node_service::NodeService;
 use super::volumes::is_reachable;
 use crate::cluster::Cluster;
-use crate::node::volume_data::Progress;
+use crate::volumes::data::Progress;
 
 /// Duration of the reservation that keeps tasks off a volume during a move.
 const RESERVATION_TTL: Duration = Duration::from_secs(60);

@@ -50,7 +50,7 @@ impl Contents {
             nodes.truncate(2);
         } else {
             // Only an owner can check that a worker ran the task.
-            let owners = self.shared.local.read(move |engine| {
+            let owners = self.shared.handle.read(move |engine| {
                 let hosted = engine.hosted().find(|hosted| hosted.job == task.job);
                 hosted.map(|hosted| hosted.owners.to_vec())
             });

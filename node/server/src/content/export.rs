@@ -75,7 +75,7 @@ impl Contents {
     pub(super) async fn offer(&self, wanted: &ExportSource) -> Option<Offer> {
         match wanted {
             ExportSource::Image(name) => {
-                let containers = self.shared.executor.containers();
+                let containers = &self.shared.containers;
                 let (image, details) = containers.image_details(name).await?;
                 Some(Offer {
                     same: Some(digest(image.made_of.as_bytes())),
@@ -235,12 +235,12 @@ impl Contents {
     }
 
     async fn make_of_image(&self, image: &str, about: u64) -> Result<Digest, String> {
-        let pieces = self.shared.executor.containers().image_archive(image);
+        let pieces = self.shared.containers.image_archive(image);
         self.import(pieces, about).await.map(|(name, _)| name)
     }
 
     /// Stores a byte stream as content. `about` is its approximate size.
-    pub(super) async fn import(
+    pub(crate) async fn import(
         &self,
         mut pieces: BoxStream<'static, Result<Vec<u8>, RuntimeError>>,
         about: u64,

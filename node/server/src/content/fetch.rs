@@ -70,7 +70,7 @@ pub(crate) enum FetchError {
 
 /// A failed attempt to download from one holder.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum HolderError {
+pub(crate) enum HolderError {
     /// The holder lacks the missing chunks or did not send them.
     #[error("{0}")]
     Holder(String),
@@ -364,7 +364,7 @@ impl Contents {
         }
     }
 
-    pub(super) async fn ask(
+    pub(crate) async fn ask(
         &self,
         holder: NodeId,
         request: ContentRequest,
@@ -387,7 +387,7 @@ fn size(chunks: &[Chunk]) -> u64 {
     chunks.iter().map(|chunk| u64::from(chunk.len)).sum()
 }
 
-pub(super) async fn next(stream: &mut CallStream) -> Result<Option<Vec<u8>>, HolderError> {
+pub(crate) async fn next(stream: &mut CallStream) -> Result<Option<Vec<u8>>, HolderError> {
     let piece = timeout(READ_TIMEOUT, stream.next()).await;
     let piece = piece.map_err(|_| {
         HolderError::Holder(format!("no data received for {}s", READ_TIMEOUT.as_secs()))

@@ -54,7 +54,7 @@ impl Contents {
 
     /// The node's container executor.
     pub(crate) fn containers(&self) -> Containers {
-        self.shared.executor.containers().clone()
+        self.shared.containers.clone()
     }
 
     /// The images with this name, each with the ID of its node, and whether all nodes responded.
@@ -76,7 +76,7 @@ impl Contents {
     async fn bring(&self, label: &str, image: &str, task: TaskId) -> Result<bool, String> {
         let wanted = ExportSource::Image(image.to_owned());
         let offers = self.offers(&wanted).await;
-        let Some(engine) = self.shared.executor.container_engine() else {
+        let Some(engine) = self.shared.containers.engine() else {
             return Ok(false);
         };
         let mut fitting = offers.clone();
@@ -96,7 +96,7 @@ impl Contents {
         let what = (format!("image {label}"), task);
         let (name, offer) = self.fetch_from(&fitting, &wanted, what).await?;
         self.load(image, name).await?;
-        let containers = self.shared.executor.containers();
+        let containers = &self.shared.containers;
         let Some(loaded) = containers
             .inspect_image(image)
             .await
@@ -136,8 +136,7 @@ impl Contents {
             Some((piece, state))
         });
         self.shared
-            .executor
-            .containers()
+            .containers
             .import_image(archive.boxed())
             .await
             .map_err(|error| error.to_string())

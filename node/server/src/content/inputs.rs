@@ -7,8 +7,10 @@ use std::future::ready;
 use futures::{StreamExt, stream};
 use starling_api::{JobDetail, TaskResults, TaskState};
 use starling_content::{Merge, Part, TreeFile, digest, read_tree};
+use starling_core::convert::views;
 use starling_core::peer::ask;
 use starling_core::peer::call::{self, Call};
+use starling_engine::Engine;
 use starling_trust::members::check_job_lists;
 use starling_wire::content::DEFAULT_MODE;
 use starling_wire::{Digest, JobFile, JobId, JobSpec, NodeId, TaskId};
@@ -93,7 +95,9 @@ impl Contents {
     /// Finds a record of the job in which all tasks have succeeded. The record of some owners may lag.
     async fn succeeded_job(&self, id: JobId) -> Result<JobDetail, Problem> {
         let is_done = |job: &JobDetail| job.tasks.iter().all(|it| it.state == TaskState::Succeeded);
-        if let Some(job) = self.shared.local.job(id, true).await?.filter(is_done) {
+        let dates = self.shared.clock.dates();
+        let own = move |it: &Engine| Some(views::detail(it, it.job(id)?, true, dates));
+        if let Some(job) = self.shared.handle.read(own).await?.filter(is_done) {
             return Ok(job);
         }
         let request = call::Job { id, tasks: true };
@@ -115,12 +119,13 @@ impl Contents {
         let request = call::Find(name.to_owned());
         let others = self.ask_others(&request).await;
         let mut lists: Vec<_> = others.collect().await;
-        let mut jobs = self.shared.local.find(name).await?;
-        check_job_lists(
-            &self.shared.local.handle.roster().borrow(),
-            &jobs,
-            &mut lists,
-        );
+        let (wanted, dates) = (name.to_owned(), self.shared.clock.dates());
+        let own = self.shared.handle.read(move |engine| {
+            let named = engine.jobs().filter(|job| job.spec.name == wanted);
+            Vec::from_iter(named.map(|job| views::summary(engine, job, dates)))
+        });
+        let mut jobs = own.await?;
+        check_job_lists(&self.shared.handle.roster().borrow(), &jobs, &mut lists);
         jobs.extend(lists.into_iter().flat_map(|(_, jobs)| jobs));
         jobs.retain(|job| job.project == project && job.name == name && job.schedule.is_none());
         let newest = jobs.iter().max_by_key(|job| (job.submitted_at_ms, &job.id));

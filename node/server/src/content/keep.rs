@@ -23,7 +23,7 @@ pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut not_before: BTreeMap<JobId, Instant> = BTreeMap::new();
         loop {
-            if let Ok((mut pins, owned)) = contents.shared.local.read(needed).await {
+            if let Ok((mut pins, owned)) = contents.shared.handle.read(needed).await {
                 let shared = &contents.shared;
                 pins.extend(shared.results.retained(shared.clock.now()));
                 contents.store().pin(pins);
@@ -43,7 +43,7 @@ pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
                     }
                 }
             }
-            if let Ok(inputs) = contents.shared.local.read(inputs_for_retry).await {
+            if let Ok(inputs) = contents.shared.handle.read(inputs_for_retry).await {
                 contents.store().retain(inputs);
             }
             drop(contents.shared.items.trim());
@@ -63,7 +63,7 @@ pub fn keep_images(contents: Contents) -> BoxFuture<'static, ()> {
         let mut attempts: BTreeMap<JobId, Option<Instant>> = BTreeMap::new();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let Ok(jobs) = contents.shared.local.read(with_recorded_images).await else {
+            let Ok(jobs) = contents.shared.handle.read(with_recorded_images).await else {
                 continue;
             };
             attempts.retain(|job, at| {

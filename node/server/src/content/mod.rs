@@ -10,13 +10,13 @@
 //! node.
 
 mod budget;
-mod capture;
 mod chunk_stream;
 mod collect;
 mod downloaders;
 mod export;
-mod fetch;
+pub mod fetch;
 mod image;
+mod image_dirs;
 mod inputs;
 mod items;
 pub mod keep;
@@ -24,8 +24,6 @@ mod rate_limit;
 mod serve;
 mod spread;
 mod stage;
-mod volume_archives;
-mod volumes;
 mod window;
 
 use std::collections::BTreeMap;
@@ -37,22 +35,21 @@ use std::time::Duration;
 use starling_api::{Event, EventKind, NodeRef};
 use starling_content::{ResultStore, Store};
 use starling_core::clock::Clock;
-use starling_exec::Executors;
+use starling_core::handle::Handle;
+use starling_exec::Containers;
 use starling_net::Net;
 use starling_wire::{Digest, JobId, NodeId};
 use tokio::sync::Semaphore;
 
-use crate::cluster::NodeService;
-use crate::node::task_rules::ImageDirs;
 use budget::UploadBudget;
 use downloaders::Downloads;
 use rate_limit::RateLimit;
 
 pub(crate) use export::Offer;
 pub(crate) use fetch::{FetchError, Label};
+pub use image_dirs::ImageDirs;
 pub use keep::{keep, keep_images};
 pub use stage::Stage;
-pub(crate) use volume_archives::until_silent;
 
 /// Maximum number of concurrent downloads.
 const FETCHES: usize = 4;
@@ -69,7 +66,7 @@ pub struct Contents {
 
 struct Shared {
     store: Store,
-    local: NodeService,
+    handle: Handle,
     net: Net,
     me: NodeRef,
     clock: Clock,
@@ -78,7 +75,7 @@ struct Shared {
     downloads: Downloads,
     /// Maximum time without progress in a transfer.
     fetch_timeout: Duration,
-    executor: Executors,
+    containers: Containers,
     /// The directories whose files other nodes may fetch.
     images: ImageDirs,
     /// The digests of exported images and files, by source and ID.
@@ -99,8 +96,8 @@ impl Contents {
     pub fn new(
         store: Store,
         results: &Path,
-        executor: Executors,
-        local: NodeService,
+        containers: Containers,
+        handle: Handle,
         net: Net,
         (me, clock): (NodeRef, Clock),
         (rate, fetch_timeout, images): (Option<u64>, Duration, ImageDirs),
@@ -109,7 +106,7 @@ impl Contents {
         Ok(Self {
             shared: Arc::new(Shared {
                 store,
-                local,
+                handle,
                 net,
                 me,
                 clock,
@@ -117,7 +114,7 @@ impl Contents {
                 budget: UploadBudget::new(),
                 downloads: Downloads::default(),
                 fetch_timeout,
-                executor,
+                containers,
                 images,
                 exported: tokio::sync::Mutex::default(),
                 results,
@@ -136,7 +133,7 @@ impl Contents {
 
     /// The other live nodes, in the order in which they are asked for content.
     async fn holders(&self, job: Option<JobId>) -> Vec<NodeId> {
-        let read = self.shared.local.read(move |engine| {
+        let read = self.shared.handle.read(move |engine| {
             let me = engine.gossip().me();
             let owned = job
                 .and_then(|job| engine.job(job))
@@ -159,14 +156,14 @@ impl Contents {
     }
 
     fn is_admin(&self, node: &NodeId) -> bool {
-        self.shared.local.handle.roster().borrow().is_admin(node)
+        self.shared.handle.roster().borrow().is_admin(node)
     }
 
     /// A node's name for messages, or its short ID if the name is unknown.
     async fn node_name(&self, node: NodeId) -> String {
         let name = self
             .shared
-            .local
+            .handle
             .read(move |engine| Some(engine.gossip().member(&node)?.fixed?.name.clone()));
         name.await.ok().flatten().unwrap_or_else(|| node.short())
     }
@@ -185,12 +182,12 @@ impl Contents {
             message,
         };
         let dates = self.shared.clock.dates();
-        let log = &self.shared.local.handle.events;
+        let log = &self.shared.handle.events;
         log.push(event, dates, (None, None));
     }
 
     /// The lock that serializes downloads of one content.
-    fn turn(&self, name: Digest) -> Arc<tokio::sync::Mutex<()>> {
+    pub(crate) fn turn(&self, name: Digest) -> Arc<tokio::sync::Mutex<()>> {
         let turns = &self.shared.in_progress;
         let mut turns = turns.lock().unwrap_or_else(PoisonError::into_inner);
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);

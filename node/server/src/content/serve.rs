@@ -55,12 +55,8 @@ impl Contents {
                 self.send(&answer, &mut reply).await
             }
             ContentRequest::Export { wanted, id } => self.export(wanted, id, &mut reply).await,
-            ContentRequest::Keep {
-                volume,
-                parts,
-                from,
-            } => self.receive_volume((volume, parts, from), &mut reply).await,
-            ContentRequest::Archive(request) => self.answer_archive(request, &mut reply).await,
+            // The volumes serve these.
+            ContentRequest::Keep { .. } | ContentRequest::Archive(_) => None,
             ContentRequest::JobResults { job, first, last } => {
                 let found = Ok(self.shared.results.range(job, first, last));
                 self.send(&call::JobResults::reply(&found), &mut reply)
@@ -172,7 +168,7 @@ impl Contents {
 
     /// Fetches all files of an owned job and flushes them to disk.
     async fn have_files(&self, job: JobId) -> Result<(), ApiError> {
-        let files = self.shared.local.read(move |engine| {
+        let files = self.shared.handle.read(move |engine| {
             engine
                 .job(job)
                 .map(|job| job.spec.contents().cloned().collect::<Vec<_>>())

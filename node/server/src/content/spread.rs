@@ -68,7 +68,7 @@ impl Contents {
     /// Asks the other owners to fetch a job's files, and waits for the first to finish. Returns the number of nodes
     /// known to have them.
     pub(crate) async fn spread(&self, job: JobId) -> u32 {
-        let owners = self.shared.local.read(move |engine| {
+        let owners = self.shared.handle.read(move |engine| {
             let me = engine.gossip().me();
             let owners = engine
                 .job(job)

@@ -16,6 +16,7 @@ use starling_content::task_dir::{Layout, MOUNTS, TASK_DIR};
 use starling_core::peer::content::ExportSource;
 use starling_engine::Engine;
 use starling_exec::{ExecEvent, Executor, Executors, Launch, PASSABLE, TaskLimits};
+use starling_secrets::Secrets;
 use starling_wire::content::CONTAINER_TASK_DIR;
 use starling_wire::{Epoch, JobFile, JobSpec, Outcome, Restart, TaskId, codec};
 use tokio::sync::{mpsc, watch};
@@ -53,6 +54,7 @@ pub struct Stage {
 struct Shared {
     contents: Contents,
     executor: Executors,
+    secrets: Secrets,
     dir: PathBuf,
     states: Mutex<BTreeMap<Key, StageState>>,
     events: mpsc::Sender<ExecEvent>,
@@ -80,6 +82,7 @@ impl Stage {
     pub fn open(
         contents: Contents,
         executor: Executors,
+        secrets: Secrets,
         held: &BTreeSet<Key>,
     ) -> io::Result<(Self, mpsc::Receiver<ExecEvent>)> {
         let dir = executor.dir().join(FILES);
@@ -103,6 +106,7 @@ impl Stage {
         let shared = Arc::new(Shared {
             contents,
             executor,
+            secrets,
             dir,
             states: Mutex::new(states),
             events,
@@ -140,7 +144,7 @@ impl Stage {
     /// Stops an allocation that has not reached the executor. Returns false if the executor must stop it.
     pub(crate) fn stop(&self, key: Key, outcome: &Outcome) -> bool {
         if *outcome == Outcome::Stopped {
-            self.shared.secrets().note_stop(key.0);
+            self.shared.secrets.note_stop(key.0);
         }
         match self.shared.states().get(&key) {
             Some(StageState::Preparing(stop, _)) => {
@@ -181,7 +185,7 @@ impl Stage {
     pub(crate) fn acknowledge(&self, mut keys: Vec<Key>) -> Vec<Key> {
         let mut states = self.shared.states();
         keys.iter()
-            .for_each(|key| self.shared.secrets().unstage(*key));
+            .for_each(|key| self.shared.secrets.unstage(*key));
         keys.retain(|key| match states.get(key) {
             None => true,
             Some(StageState::Preparing(..)) => false,
@@ -234,7 +238,7 @@ impl Stage {
 
     /// Cancels all staging, and deletes the clear values of secrets. The affected tasks are reported as evicted.
     pub(crate) fn shutdown(&self) {
-        self.shared.secrets().unstage_all();
+        self.shared.secrets.unstage_all();
         for state in self.shared.states().values() {
             if let StageState::Preparing(stop, _) = state {
                 stop.send_replace(Some(Outcome::Evicted));
@@ -265,10 +269,6 @@ impl Shared {
         self.states.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn secrets(&self) -> &starling_secrets::Secrets {
-        &self.contents.shared.local.secrets
-    }
-
     fn path(&self, (task, epoch): Key) -> PathBuf {
         self.dir.join(format!("{task}-{epoch}"))
     }
@@ -282,7 +282,7 @@ impl Shared {
             false => Ok(Vec::new()),
         };
         if prepared.is_ok() && !spec.secrets.is_empty() {
-            let staged = until_stopped(&stop, self.secrets().stage(&mut launch, spec)).await;
+            let staged = until_stopped(&stop, self.secrets.stage(&mut launch, spec)).await;
             prepared = staged.and(prepared);
         }
         let outcome = {

@@ -34,8 +34,9 @@ use super::refusals::RefusalLog;
 use super::sensors::Sensors;
 use super::storage::Storage;
 use super::task_rules::TaskRules;
-use crate::content::{Contents, Stage};
+use crate::content::Stage;
 use crate::faults::Faults;
+use crate::volumes::VolumeTransfers;
 
 /// Maximum number of rounds over the input queues before effects are executed.
 const BATCH: usize = 256;
@@ -63,7 +64,7 @@ pub struct Parts {
     pub stage: Stage,
     pub stage_events: mpsc::Receiver<ExecEvent>,
     /// Copies and unpacks volumes, and reports the results to `volume_events`.
-    pub contents: Contents,
+    pub volumes: VolumeTransfers,
     pub volume_events: (mpsc::Sender<VolumeEvent>, mpsc::Receiver<VolumeEvent>),
     /// Task progress scraped from metrics endpoints.
     pub scraped: mpsc::Receiver<ExecEvent>,
@@ -513,7 +514,7 @@ impl Driver {
                 }
                 Effect::Volume(effect) => {
                     let events = self.parts.volume_events.0.clone();
-                    self.parts.contents.change_volumes(effect, events);
+                    self.parts.volumes.change_volumes(effect, events);
                 }
                 #[allow(deprecated)] // The engine never emits them.
                 Effect::CopyVolume { .. } | Effect::UnpackVolume { .. } => {}

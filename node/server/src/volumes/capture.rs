@@ -16,7 +16,7 @@ use starling_wire::{Digest, Epoch, JobId, JobSpec, TaskId, VolumePart};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
-use super::Contents;
+use super::VolumeTransfers;
 
 /// Maximum time for the command before a copy.
 const BEFORE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -86,7 +86,7 @@ type Captured = (PartId, (VolumePart, Hold));
 
 /// One capture in progress. Dropping it cancels the work on blocking threads.
 struct Capture<'a> {
-    contents: &'a Contents,
+    service: &'a VolumeTransfers,
     volumes: &'a [String],
     snapshots: Vec<(PartId, Snapshot)>,
     /// Parts that only the container runtime can read. It reads them completely during the freeze.
@@ -100,7 +100,7 @@ impl Drop for Capture<'_> {
     }
 }
 
-impl Contents {
+impl VolumeTransfers {
     /// Runs the `before` commands, then stores these volumes as they are at one instant. The result has the order of
     /// `volumes`. Dropping the future thaws the tasks.
     pub(crate) async fn capture(
@@ -109,14 +109,14 @@ impl Contents {
         before: &[Inside],
     ) -> Result<Vec<(String, Vec<(VolumePart, Hold)>)>, CaptureError> {
         for inside in before {
-            let executors = &self.shared.executor;
+            let executors = &self.executor;
             let run = executors.run_command((inside.task, inside.epoch), &inside.command);
             let ended = timeout(BEFORE_TIMEOUT, run).await;
             let ended = ended.map_err(|_| CaptureError::Before("it timed out".to_owned()))?;
             ended.map_err(|error| CaptureError::Before(error.to_string()))?;
         }
         let mut capture = Capture {
-            contents: self,
+            service: self,
             volumes,
             snapshots: Vec::new(),
             exported: Vec::new(),
@@ -142,11 +142,10 @@ impl Contents {
 
 impl Capture<'_> {
     async fn find_parts(&mut self) -> Result<(), CaptureError> {
-        let shared = &self.contents.shared;
-        let containers = shared.executor.containers();
+        let containers = self.service.executor.containers();
         for (volume, name) in self.volumes.iter().enumerate() {
             let id = |in_engine| PartId { volume, in_engine };
-            let directory = shared.local.volumes.directory(name);
+            let directory = self.service.data.directory(name);
             let in_engine = containers.volume_mountpoint(name).await;
             let in_engine = in_engine
                 .map_err(|error| CaptureError::Engine(error.to_string()))?
@@ -172,7 +171,7 @@ impl Capture<'_> {
         directory: PathBuf,
         holes: Holes,
     ) -> Result<(), CaptureError> {
-        let (store, cancelled) = (self.contents.store().clone(), Arc::clone(&self.cancelled));
+        let (store, cancelled) = (self.service.store().clone(), Arc::clone(&self.cancelled));
         let snapshot =
             blocking(move || Snapshot::new(&store, &directory, holes, cancelled)).await?;
         self.snapshots.push((id, snapshot));
@@ -248,7 +247,7 @@ impl Capture<'_> {
         writers: &[(TaskId, Epoch)],
     ) -> Result<Vec<Captured>, CaptureError> {
         let volumes = self.volumes.join(",");
-        let executors = &self.contents.shared.executor;
+        let executors = &self.service.executor;
         let mut frozen = executors.freeze(writers, FREEZE_TIMEOUT).await?;
         let read = self.read_all();
         tokio::pin!(read);
@@ -281,9 +280,9 @@ impl Capture<'_> {
         }
         let mut parts = Vec::new();
         for id in &self.exported {
-            let containers = self.contents.shared.executor.containers();
+            let containers = self.service.executor.containers();
             let archive = containers.volume_archive(&self.volumes[id.volume]);
-            let content = self.contents.import(archive, 0).await;
+            let content = self.service.contents.import(archive, 0).await;
             parts.push(self.hold(*id, content.map_err(CaptureError::Engine)?));
         }
         Ok(parts)
@@ -293,9 +292,8 @@ impl Capture<'_> {
     async fn writers(&self) -> Result<Vec<(TaskId, Epoch)>, CaptureError> {
         let volumes = self.volumes.to_vec();
         let writers = self
-            .contents
-            .shared
-            .local
+            .service
+            .handle
             .read(move |engine| users(engine, &volumes));
         writers.await.map_err(|_| CaptureError::ShuttingDown)
     }
@@ -318,7 +316,7 @@ impl Capture<'_> {
             size: list.size(),
             content,
         };
-        (id, (part, self.contents.store().hold_transient(content)))
+        (id, (part, self.service.store().hold_transient(content)))
     }
 }
 

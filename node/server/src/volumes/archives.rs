@@ -21,9 +21,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::VolumeTransfers;
 use super::capture::{CaptureError, before_commands};
-use super::volumes::Chunks;
-use super::{Contents, Label};
+use super::copies::Chunks;
+use crate::content::Label;
 use streams::{Counted, PieceReader, PieceWriter};
 
 /// Interval between progress reports.
@@ -42,7 +43,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3600);
 const EMPTY_ARCHIVE: u64 = 1536;
 
 /// Ends a stream from another node with an error if that node stops reporting.
-pub(crate) fn until_silent(progress: ItemStream<ArchiveProgress>) -> ItemStream<ArchiveProgress> {
+pub fn until_silent(progress: ItemStream<ArchiveProgress>) -> ItemStream<ArchiveProgress> {
     Box::pin(stream::unfold(Some(progress), async |progress| {
         let mut progress = progress?;
         match timeout(PEER_TIMEOUT, progress.next()).await {
@@ -126,15 +127,15 @@ struct Plan {
     _hold: Hold,
 }
 
-impl Contents {
+impl VolumeTransfers {
     /// Exports or imports a volume of this node.
     pub(crate) fn archive(&self, request: ArchiveRequest) -> ItemStream<ArchiveProgress> {
-        let (contents, (reporter, progress)) = (self.clone(), Reporter::new());
+        let (service, (reporter, progress)) = (self.clone(), Reporter::new());
         tokio::spawn(async move {
             match request {
                 ArchiveRequest::Export { volume, kind } => {
                     let export =
-                        reporter.during("reading", || (0, 0), contents.export_volume(volume, kind));
+                        reporter.during("reading", || (0, 0), service.export_volume(volume, kind));
                     reporter.offer(reporter.cancellable(export).await).await;
                 }
                 ArchiveRequest::Import {
@@ -145,9 +146,9 @@ impl Contents {
                     force,
                 } => {
                     let plan =
-                        contents.plan_import(volume, (content, from), (kind, force), &reporter);
+                        service.plan_import(volume, (content, from), (kind, force), &reporter);
                     let imported = match reporter.cancellable(plan).await {
-                        Ok(plan) => contents.import_volume(plan, &reporter).await,
+                        Ok(plan) => service.import_volume(plan, &reporter).await,
                         Err(error) => Err(error),
                     };
                     reporter.finish(imported).await;
@@ -158,10 +159,10 @@ impl Contents {
     }
 
     /// Serves an export or import for another node.
-    pub(super) async fn answer_archive(
+    pub(crate) async fn answer_archive(
         &self,
         request: ArchiveRequest,
-        reply: &mut CallReply,
+        mut reply: CallReply,
     ) -> Option<()> {
         let mut progress = self.archive(request);
         loop {
@@ -169,7 +170,9 @@ impl Contents {
                 item = progress.next() => item,
                 () = reply.caller_gone() => return None,
             };
-            let Some(item) = item else { return Some(()) };
+            let Some(item) = item else {
+                return reply.finish().await.ok();
+            };
             timeout(PEER_TIMEOUT, reply.send(codec::encode(&item)))
                 .await
                 .ok()?
@@ -183,7 +186,7 @@ impl Contents {
         home: NodeId,
         mut export: ItemStream<ArchiveProgress>,
     ) -> ItemStream<ArchiveProgress> {
-        let (contents, (reporter, progress)) = (self.clone(), Reporter::new());
+        let (service, (reporter, progress)) = (self.clone(), Reporter::new());
         tokio::spawn(async move {
             let fetched = reporter.cancellable(async {
                 while let Some(mut progress) = export.next().await.transpose()? {
@@ -195,7 +198,7 @@ impl Contents {
                         .content
                         .parse()
                         .map_err(|_| unavailable("the archive's hash is invalid"))?;
-                    let hold = contents
+                    let hold = service
                         .transfer(&archive.volume, (content, home), &reporter)
                         .await?;
                     return Ok((archive, hold));
@@ -228,7 +231,11 @@ impl Contents {
             (total.saturating_sub(missing), total)
         };
         let fetched = reporter
-            .during("transferring", progress_bytes, self.fetch(content, &label))
+            .during(
+                "transferring",
+                progress_bytes,
+                self.contents.fetch(content, &label),
+            )
             .await;
         fetched.map_err(|error| unavailable(&error.to_string()))?;
         Ok(self.store().hold_transient(content))
@@ -251,17 +258,13 @@ impl Contents {
         };
         let name = volume.clone();
         let before = self
-            .shared
-            .local
+            .handle
             .read(move |engine| before_commands(engine, &name))
             .await?;
         let captured = self.capture(std::slice::from_ref(&volume), &before).await;
         let captured = captured.map_err(|error| match error {
             CaptureError::NoData(_) => {
-                let text = format!(
-                    "there is no volume `{volume}` on {}",
-                    self.shared.me.label()
-                );
+                let text = format!("there is no volume `{volume}` on {}", self.me.label());
                 ApiError::new(codes::NOT_FOUND, text)
             }
             error => failed(error.to_string()),
@@ -278,7 +281,7 @@ impl Contents {
     fn describe(&self, volume: String, kind: VolumeKind, content: Digest) -> VolumeArchive {
         let mut archive = VolumeArchive::default();
         (archive.volume, archive.kind) = (volume, kind);
-        archive.node = self.shared.me.label().to_owned();
+        archive.node = self.me.label().to_owned();
         archive.content = content.to_string();
         archive.size = self.store().list(content).map_or(0, |list| list.size());
         archive
@@ -286,12 +289,7 @@ impl Contents {
 
     /// Whether a volume of this kind has files on this node; none if it does not exist.
     async fn has_files(&self, volume: &str, kind: VolumeKind) -> Result<Option<bool>, ApiError> {
-        let check = self
-            .shared
-            .local
-            .volumes
-            .check(volume, kind == VolumeKind::Container)
-            .await;
+        let check = self.data.check(volume, kind == VolumeKind::Container).await;
         let found = check
             .found
             .map_err(|problem| unavailable(&format!("volume {volume}: {problem}")))?;
@@ -301,7 +299,7 @@ impl Contents {
     /// The kind of volume that has files on this node, or else the one that exists.
     async fn existing_kind(&self, volume: &str) -> Result<Option<VolumeKind>, ApiError> {
         let process = self.has_files(volume, VolumeKind::Process).await?;
-        let container = match self.shared.executor.container_engine() {
+        let container = match self.executor.container_engine() {
             Some(_) => self.has_files(volume, VolumeKind::Container).await?,
             None => None,
         };
@@ -342,7 +340,7 @@ impl Contents {
             Ok(Err(error)) => return Err(ApiError::new(codes::STORAGE, error.to_string())),
             Err(error) => return Err(ApiError::internal(error.to_string())),
         };
-        let has_engine = self.shared.executor.container_engine().is_some();
+        let has_engine = self.executor.container_engine().is_some();
         let kind = match kind {
             None => self.existing_kind(&volume).await?,
             kind => kind,
@@ -358,7 +356,7 @@ impl Contents {
             ))
         })?;
         if kind == VolumeKind::Container && !has_engine {
-            let problem = format!("{} has no container runtime", self.shared.me.label());
+            let problem = format!("{} has no container runtime", self.me.label());
             return Err(ApiError::invalid(
                 "kind",
                 problem,
@@ -380,8 +378,10 @@ impl Contents {
         mut plan: Plan,
         reporter: &Reporter,
     ) -> Result<VolumeArchive, ApiError> {
-        let (local, volume) = (&self.shared.local, plan.archive.volume.clone());
-        let turn = self.turn(digest(format!("import of {volume}").as_bytes()));
+        let (handle, volume) = (&self.handle, plan.archive.volume.clone());
+        let turn = self
+            .contents
+            .turn(digest(format!("import of {volume}").as_bytes()));
         let busy = |_| {
             ApiError::new(
                 codes::BUSY,
@@ -399,7 +399,7 @@ impl Contents {
         };
         if !plan.force {
             let remedy = "stop it first, or use --force to replace the data and restart it";
-            let reserved = local.command(reserve(Some(RESERVATION_TTL))).await;
+            let reserved = handle.execute(reserve(Some(RESERVATION_TTL))).await;
             reserved.map_err(|error| match error.code == codes::BUSY {
                 true => error.with_remedy(remedy),
                 false => error,
@@ -415,12 +415,12 @@ impl Contents {
                     remedy,
                 ));
             }
-            local.command(vacate()).await?;
+            handle.execute(vacate()).await?;
             let renew = async {
                 loop {
                     sleep(RENEW_INTERVAL).await;
                     // If the engine has stopped, so has the daemon.
-                    let _ = local.command(vacate()).await;
+                    let _ = handle.execute(vacate()).await;
                 }
             };
             let replace = async {
@@ -433,10 +433,10 @@ impl Contents {
                 replaced = replace => replaced?,
                 () = renew => {}
             }
-            local.command(Command::AdoptVolume(volume.clone())).await
+            handle.execute(Command::AdoptVolume(volume.clone())).await
         };
         let replaced = replace.await;
-        local.command(reserve(None)).await?;
+        handle.execute(reserve(None)).await?;
         replaced.map(|_| plan.archive)
     }
 
@@ -449,7 +449,7 @@ impl Contents {
                 .flat_map(|copy| &copy.parts)
                 .any(|part| part.size > EMPTY_ARCHIVE)
         };
-        self.shared.local.read(has_copy).await
+        Ok(self.handle.read(has_copy).await?)
     }
 
     async fn until_unused(&self, volume: &str) -> Result<(), ApiError> {
@@ -457,8 +457,7 @@ impl Contents {
         while Instant::now() < deadline {
             let volume = volume.to_owned();
             if self
-                .shared
-                .local
+                .handle
                 .read(move |engine| volumes::users(engine, &volume))
                 .await?
                 .is_empty()
@@ -484,7 +483,7 @@ impl Contents {
                 .find(|home| home.volume == name)
                 .map(|home| home.term)
         };
-        let term = self.shared.local.read(term).await?.unwrap_or(0);
+        let term = self.handle.read(term).await?.unwrap_or(0);
         let aside = format!("{volume}.before-{}", term.saturating_add(1));
         let in_engine = *kind == VolumeKind::Container;
         let holes = if in_engine { Holes::Fill } else { Holes::Keep };
@@ -497,7 +496,7 @@ impl Contents {
                 let _ = sender.blocking_send(Err(error.into()));
             }
         });
-        let data = &self.shared.local.volumes;
+        let data = &self.data;
         let replace = async {
             match in_engine {
                 true => {

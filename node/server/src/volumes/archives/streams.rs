@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::mpsc;
 
-use crate::content::volumes::Chunks;
+use crate::volumes::copies::Chunks;
 
 /// Reads content and counts its bytes. Dropping the other reference to the counter cancels the reading.
 pub(super) struct Counted(pub(super) Chunks, pub(super) Arc<AtomicU64>);

@@ -15,7 +15,7 @@ use starling_wire::NodeId;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::volume_dirs::{VolumeDirs, inspect};
+use super::dirs::{VolumeDirs, inspect};
 
 /// Maximum number of files counted for a volume's size. With more, the size is unknown.
 const COUNTED: usize = 20_000;

@@ -15,9 +15,10 @@ use starling_wire::{Digest, NodeId, VolumePart, codec};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::fetch::next;
-use super::{Contents, Label};
-use crate::node::volume_data::Progress;
+use super::VolumeTransfers;
+use crate::content::Label;
+use crate::content::fetch::next;
+use crate::volumes::data::Progress;
 
 /// Interval between progress reports to the volume's home.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,10 +42,10 @@ enum Step {
     Failed(String),
 }
 
-impl Contents {
+impl VolumeTransfers {
     /// Runs a volume effect in the background. Results go to `events`, which closes with the daemon.
     pub(crate) fn change_volumes(&self, effect: VolumeEffect, events: mpsc::Sender<VolumeEvent>) {
-        let (contents, data) = (self.clone(), self.shared.local.volumes.clone());
+        let (service, data) = (self.clone(), self.data.clone());
         let answer = match effect {
             VolumeEffect::Copy {
                 volumes,
@@ -54,7 +55,7 @@ impl Contents {
                 // Registered before a client can ask for the progress.
                 let transfers = to.into_iter().map(|to| (to, data.begin(&volumes, to)));
                 let transfers = transfers.collect();
-                tokio::spawn(contents.copy_volumes(volumes, transfers, before, events));
+                tokio::spawn(service.copy_volumes(volumes, transfers, before, events));
                 return;
             }
             VolumeEffect::CancelCopy { volume } => return data.cancel(&volume),
@@ -62,7 +63,7 @@ impl Contents {
                 async move { VolumeEvent::Checked(data.check(&volume, in_engine).await) }.boxed()
             }
             VolumeEffect::Unpack(copies) => async move {
-                let problem = contents.unpack_volumes(&copies).await.err();
+                let problem = service.unpack_volumes(&copies).await.err();
                 let volume = copies.first().map(|copy| copy.volume.clone());
                 let volume = volume.unwrap_or_default();
                 VolumeEvent::Unpacked { volume, problem }
@@ -99,7 +100,7 @@ impl Contents {
             .iter()
             .flat_map(|name| [(name, false), (name, true)])
         {
-            checks.push(self.shared.local.volumes.check(volume, in_engine).await);
+            checks.push(self.data.check(volume, in_engine).await);
         }
         let _ = events.send(VolumeEvent::Captured(checks)).await;
         let parts = |volume: &String| {
@@ -135,14 +136,14 @@ impl Contents {
         parts: Vec<VolumePart>,
         transfer: &Progress,
     ) -> Result<(), String> {
-        let from = self.shared.local.read(|engine| engine.gossip().me()).await;
+        let from = self.handle.read(|engine| engine.gossip().me()).await;
         let request = ContentRequest::Keep {
             volume,
             parts,
-            from: from.map_err(|error| error.message)?,
+            from: from.map_err(|error| error.to_string())?,
         };
-        let failed = |error: super::fetch::HolderError| error.to_string();
-        let mut steps = self.ask(to, request).await.map_err(failed)?;
+        let failed = |error: crate::content::fetch::HolderError| error.to_string();
+        let mut steps = self.contents.ask(to, request).await.map_err(failed)?;
         while let Some(step) = next(&mut steps).await.map_err(failed)? {
             match codec::decode_shared::<Step>(&step, MAX_RESPONSE) {
                 Ok(Step::Came(received, total)) => transfer.received(received, total),
@@ -155,10 +156,10 @@ impl Contents {
     }
 
     /// Fetches a copy of a volume and reports progress until it is complete.
-    pub(super) async fn receive_volume(
+    pub(crate) async fn receive_volume(
         &self,
         (volume, parts, from): (String, Vec<VolumePart>, NodeId),
-        reply: &mut CallReply,
+        mut reply: CallReply,
     ) -> Option<()> {
         let names: Vec<Digest> = parts.iter().map(|part| part.content).collect();
         let total: u64 = parts.iter().map(|part| part.size).sum();
@@ -171,11 +172,11 @@ impl Contents {
         let fetched = async {
             let mut holds = Vec::new();
             for name in &names {
-                self.fetch(*name, &label).await?;
+                self.contents.fetch(*name, &label).await?;
                 holds.push(self.store().hold_transient(*name));
             }
-            self.settle().await?;
-            Ok::<_, super::FetchError>(holds)
+            self.contents.settle().await?;
+            Ok::<_, crate::content::FetchError>(holds)
         };
         tokio::pin!(fetched);
         loop {
@@ -197,7 +198,7 @@ impl Contents {
             let sent = timeout(SEND_TIMEOUT, reply.send(codec::encode(&step))).await;
             sent.ok()?.ok()?;
             if is_final {
-                return Some(());
+                return reply.finish().await.ok();
             }
         }
     }
@@ -211,7 +212,7 @@ impl Contents {
                 holds.push(self.store().hold(part.content));
             }
         }
-        let data = &self.shared.local.volumes;
+        let data = &self.data;
         let mut changed = Vec::new();
         let unpacked = async {
             for Unpack {
@@ -253,7 +254,10 @@ impl Contents {
             what: format!("a copy of volume {volume}"),
             from: None,
         };
-        let fetched = self.fetch_within(content, &label, FETCH_TIMEOUT).await;
+        let fetched = self
+            .contents
+            .fetch_within(content, &label, FETCH_TIMEOUT)
+            .await;
         fetched.map_err(|error| format!("the copy on this node is incomplete: {error}"))
     }
 
@@ -264,7 +268,7 @@ impl Contents {
         aside: &str,
     ) -> Result<(), String> {
         let chunks = Chunks::of(self.store().clone(), part.content);
-        let data = &self.shared.local.volumes;
+        let data = &self.data;
         if part.in_engine {
             let pieces = stream::unfold(chunks, |mut chunks| async {
                 let (piece, chunks) = tokio::task::spawn_blocking(move || (chunks.next(), chunks))

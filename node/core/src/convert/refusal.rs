@@ -4,7 +4,7 @@ use starling_api::{ApiError, NodeRef, codes};
 use starling_engine::CommandError;
 
 /// The API error for a refused command.
-pub(crate) fn refused(error: CommandError) -> ApiError {
+pub fn refused(error: CommandError) -> ApiError {
     let message = error.to_string();
     match error {
         CommandError::Spec(error) => {
