@@ -9,7 +9,7 @@ use std::process::{Command, ExitCode, Stdio};
 use clap::{Args, Subcommand};
 use starling_api::text::report;
 use starling_cli::{CliError, output};
-use starling_server::node::task_rules::TASK_USER;
+use starling_driver::task_rules::TASK_USER;
 
 use crate::cli;
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use starling_api::text::report;
 use starling_cli::CliError;
-use starling_core::identity::DataDir;
+use starling_local::identity::DataDir;
 
 use crate::cli::{LogFormat, UpArgs};
 use admission::Entry;
@@ -39,7 +39,7 @@ pub(crate) fn up(args: UpArgs) -> Result<ExitCode, CliError> {
     match result? {
         Shutdown::Exit(code) => Ok(code),
         Shutdown::Reload(sockets) => {
-            Err(starling_server::reload::begin_anew(&exe?, sockets).into())
+            Err(starling_driver::reload::begin_anew(&exe?, sockets).into())
         }
     }
 }

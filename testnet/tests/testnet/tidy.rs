@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 /// Each package's directory, and the packages that it may use, without the prefix `starling-`. They are all above it.
 #[rustfmt::skip]
-const ARROWS: [(&str, &str); 35] = [
+const ARROWS: &[(&str, &str)] = &[
     ("testnet/testing", ""),
     ("gossip/units", ""),
     ("placement", ""),
@@ -31,14 +31,20 @@ const ARROWS: [(&str, &str); 35] = [
     ("node/cli", "api content deploy fleet jobfile placement probe request spec types units"),
     ("node/http", "api content deploy request spec types"),
     ("node/fixtures", "api content http spec types"),
-    ("node/core", "api content engine exec gossip net placement request store units wire"),
-    ("node/trust", "api core engine gossip net spec store types wire"),
-    ("node/secrets", "api core engine exec net placement spec trust types units"),
-    ("node/services", "api core engine exec gossip net placement wire"),
-    ("node/ingress", "api core engine gossip net secrets services units wire"),
-    ("node/notify", "api core units"),
-    ("node/server", "api content core engine exec gossip http ingress net notify placement probe request secrets services spec store trust units wire"),
-    ("node/daemon", "api cli content core engine exec fleet gossip http ingress jobfile net placement probe secrets server services spec store trust units wire"),
+    ("node/daemon/outbound", ""),
+    ("node/daemon/views", "api engine gossip net placement request wire"),
+    ("node/daemon/local", "api engine exec gossip net outbound store units views wire"),
+    ("node/daemon/peer", "api content engine net views wire"),
+    ("node/daemon/trust", "api engine gossip local net peer spec views wire"),
+    ("node/daemon/secrets", "api engine exec local net peer placement spec trust types units views"),
+    ("node/daemon/services", "api engine exec gossip local net peer placement views wire"),
+    ("node/daemon/ingress", "api engine gossip local net outbound peer secrets services units views wire"),
+    ("node/daemon/notify", "api outbound units"),
+    ("node/daemon/transfer", "api content engine exec local net peer secrets spec trust views wire"),
+    ("node/daemon/volumes", "api content engine exec local net peer transfer views wire"),
+    ("node/daemon/driver", "api engine exec gossip local net peer placement probe services spec store transfer units views volumes wire"),
+    ("node/daemon/backend", "api content driver engine exec gossip http ingress local net notify peer placement request secrets services spec transfer trust units views volumes wire"),
+    ("node/daemon", "api backend cli content driver engine exec fleet gossip http ingress jobfile local net placement probe secrets services spec store transfer trust units volumes wire"),
     ("testnet/fuzz", "gossip jobfile request types wire"),
     ("testnet/sim", "engine gossip placement wire"),
     ("testnet/model", "placement sim"),
@@ -121,7 +127,7 @@ fn dependencies(manifest: &str) -> Vec<&str> {
 fn dependencies_point_one_way() {
     // For each package so far, all that it builds.
     let mut builds: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for (dir, allowed) in ARROWS {
+    for &(dir, allowed) in ARROWS {
         let manifest = manifest(dir);
         let name = manifest
             .split('"')
@@ -150,7 +156,7 @@ fn dependencies_point_one_way() {
     for (package, heavy) in [
         ("jobfile", ["engine", "net"]),
         ("cli", ["engine", "net"]),
-        ("testnet", ["starling", "core"]),
+        ("testnet", ["starling", "local"]),
     ] {
         for other in heavy {
             assert!(!builds[package].contains(other), "{package} builds {other}");
@@ -160,7 +166,7 @@ fn dependencies_point_one_way() {
 
 #[test]
 fn only_the_network_crate_names_libp2p() {
-    for (dir, _) in ARROWS {
+    for &(dir, _) in ARROWS {
         assert_eq!(
             manifest(dir).contains("libp2p"),
             dir == "gossip/net",
@@ -225,7 +231,7 @@ fn the_pure_packages_touch_nothing_outside() {
 fn files_leave_nothing_open() {
     // Built from parts, so that this file does not match itself.
     let open = ["todo", "unimplemented"].map(|word| format!("{word}!("));
-    for (dir, _) in ARROWS {
+    for &(dir, _) in ARROWS {
         for path in sources(&root().join(dir)) {
             let text = fs::read_to_string(&path).unwrap();
             let path = path.display();

@@ -12,7 +12,7 @@ use starling_api::{Client, ClientError, NodeState, NodeView};
 use starling_cli::connect::Connect;
 use starling_cli::error::CliError;
 use starling_cli::output;
-use starling_core::identity::leave_token;
+use starling_local::identity::leave_token;
 use starling_net::HostPort;
 use starling_trust::join::cluster_of;
 use starling_wire::token::Token;

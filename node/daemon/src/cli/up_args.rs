@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use starling_backend::notify::Target;
 use starling_exec::Declaration;
 use starling_net::HostPort;
 use starling_placement::items::LABEL_PREFIX;
-use starling_server::notify::Target;
 
 use super::ingress_args::IngressArgs;
 
@@ -133,7 +133,7 @@ pub struct UpArgs {
     pub history: u64,
     /// Send a notification when a node is lost, a job fails or a disk is nearly full; repeatable. KIND is ntfy, slack,
     /// discord or webhook with a URL, or command with a shell command that reads the text
-    #[arg(long, value_name = "KIND=TARGET", value_parser = starling_server::notify::parse)]
+    #[arg(long, value_name = "KIND=TARGET", value_parser = starling_backend::notify::parse)]
     pub notify: Vec<Target>,
     #[command(flatten)]
     #[allow(missing_docs)] // A doc comment would appear in the help.

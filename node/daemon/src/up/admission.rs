@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use starling_cli::CliError;
-use starling_core::identity::{
-    CLUSTER_KEY, DataDir, IdentityError, Key, MEMBERS, NODE_KEY, leave_token,
-};
 use starling_engine::{Origin, Save, Saved, StateSummary};
 use starling_gossip::Seed;
 use starling_gossip::trust::{Log, Mode};
+use starling_local::identity::{
+    CLUSTER_KEY, DataDir, IdentityError, Key, MEMBERS, NODE_KEY, leave_token,
+};
 use starling_net::{ClusterId, ClusterSecret};
 use starling_store::{FILE, Store, StoreError};
 use starling_trust::join::{Membership, Start, cluster_of, must_redeem, read_copy, write_copy};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_api::text::report;
+use starling_driver::pressure::SharedPressure;
 use starling_probe::canary::{Canary, Idle};
 use starling_probe::{Calibration, Hardware, on_battery};
-use starling_server::node::pressure::SharedPressure;
 
 /// The interval between probes on a busy machine, and on an idle one.
 const PROBE_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use starling_core::identity::DataDir;
+use starling_driver::launch;
 use starling_engine::RecoveredTask;
 use starling_exec::{
     ContainersConfig, ExecConfig, ExecError, ExecEvents, Executors, Qemu, Sockets,
 };
-use starling_server::node::launch;
+use starling_local::identity::DataDir;
 
 use crate::cli::UpArgs;
 

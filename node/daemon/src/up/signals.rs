@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use starling_cli::CliError;
-use starling_core::handle::Handle;
+use starling_driver::driver::JoinState;
+use starling_driver::faults::Faults;
 use starling_engine::Command;
-use starling_server::faults::Faults;
-use starling_server::node::driver::JoinState;
+use starling_local::handle::Handle;
 use starling_services::Directory;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;

@@ -1,0 +1,54 @@
+//! Deleting the anonymous volumes of jobs that are gone.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use starling_api::JobSummary;
+use starling_engine::Engine;
+use starling_gossip::MemberState;
+use starling_http::Backend as _;
+use starling_wire::JobId;
+use tokio::time::Instant;
+
+use crate::Cluster;
+
+/// Minimum and maximum time between two checks.
+const INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
+/// Deletes unused anonymous volumes of this node. `retention` is the time for which finished jobs are remembered.
+pub(crate) async fn remove_anonymous_volumes(cluster: &Cluster, retention: Duration) {
+    let containers = cluster.contents.containers();
+    let mut idle_since: BTreeMap<JobId, Instant> = BTreeMap::new();
+    loop {
+        tokio::time::sleep((retention / 16).clamp(INTERVAL.0, INTERVAL.1)).await;
+        let idle = containers.jobs_with_idle_volumes();
+        idle_since.retain(|job, _| idle.contains(job));
+        if idle.is_empty() {
+            continue;
+        }
+        let has_dead = |engine: &Engine| {
+            let mut members = engine.gossip().members();
+            members.any(|member| member.state == MemberState::Dead)
+        };
+        let (Ok(jobs), Ok(has_dead)) = (cluster.jobs().await, cluster.local.read(has_dead).await)
+        else {
+            continue;
+        };
+        let known: BTreeMap<&str, &JobSummary> =
+            jobs.items.iter().map(|job| (&*job.id, job)).collect();
+        for job in idle {
+            let since = idle_since.entry(job).or_insert_with(Instant::now);
+            let is_gone = match known.get(&*job.to_string()) {
+                // A later `apply` takes over the volumes of a stopped job of a project.
+                Some(job) => {
+                    job.state.is_over() && (job.project.is_empty() || job.run_of.is_some())
+                }
+                // Its owners may only be unreachable, or not yet discovered after a restart.
+                None => !has_dead && jobs.silent.is_empty() && since.elapsed() >= retention,
+            };
+            if is_gone && let Err(error) = containers.remove_anonymous_volumes(job).await {
+                tracing::warn!(%job, %error, "removing anonymous volumes failed; will retry");
+            }
+        }
+    }
+}

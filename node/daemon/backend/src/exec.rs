@@ -1,0 +1,296 @@
+//! Exec sessions in this node's tasks, requested here or through another node. Each session emits an event.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use data_encoding::BASE64;
+use futures::stream;
+use starling_api::{
+    ApiError, Event, EventKind, ExecInput, ExecOutput, ExecRequest, ItemStream, LogChunk,
+    LogStream, NodeRef, TerminalSize, codes,
+};
+use starling_engine::Engine;
+use starling_exec::{CommandOutput, Dialogue, Executors, Size, Typed, forward_port};
+use starling_http::TaskRef;
+use starling_peer::call;
+use starling_services::task_port::Port;
+use starling_views::{names, views};
+use starling_wire::{NodeId, TaskId, Transport};
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::job_logs::{not_run, parse};
+use super::node_service::NodeService;
+use crate::Cluster;
+
+/// Maximum number of concurrent sessions.
+const MAX_SESSIONS: usize = 64;
+/// Capacity of a session's input and output queues.
+const QUEUE: usize = 64;
+
+/// The open exec sessions on this node.
+#[derive(Clone, Debug)]
+pub struct Sessions {
+    pub(crate) executors: Executors,
+    /// Whether exec is enabled.
+    allows: bool,
+    open: Arc<Mutex<BTreeMap<u64, mpsc::Sender<Typed>>>>,
+}
+
+/// Removes a session when its output stream is dropped.
+struct SessionGuard(Sessions, u64);
+
+impl Drop for SessionGuard {
+    fn drop(&mut self) {
+        self.0.lock().remove(&self.1);
+    }
+}
+
+const fn size(size: TerminalSize) -> Size {
+    Size {
+        columns: size.columns,
+        rows: size.rows,
+    }
+}
+
+impl Sessions {
+    pub fn new(executors: Executors, allows: bool) -> Self {
+        Self {
+            executors,
+            allows,
+            open: Arc::default(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, mpsc::Sender<Typed>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Registers a session under a random, unguessable ID.
+    fn begin(&self) -> Result<(SessionGuard, mpsc::Receiver<Typed>), ApiError> {
+        let mut open = self.lock();
+        if open.len() >= MAX_SESSIONS {
+            let text = format!("too many exec sessions on this node (maximum {MAX_SESSIONS})");
+            return Err(ApiError::new(codes::BUSY, text));
+        }
+        let number = rand::random();
+        let (input, typed) = mpsc::channel(QUEUE);
+        open.insert(number, input);
+        Ok((SessionGuard(self.clone(), number), typed))
+    }
+
+    /// Sends input to a session's command.
+    pub(crate) async fn send_input(&self, session: u64, input: ExecInput) -> Result<(), ApiError> {
+        let to = self.lock().get(&session).cloned();
+        let exited = || ApiError::new(codes::ALREADY_FINISHED, "the command has exited");
+        let to = to.ok_or_else(exited)?;
+        if let Some(text) = &input.base64 {
+            let bytes = BASE64.decode(text.as_bytes()).map_err(|_| {
+                ApiError::invalid("base64", "invalid encoding", "encode the input as Base64")
+            })?;
+            to.send(Typed::Bytes(bytes)).await.map_err(|_| exited())?;
+        }
+        if let Some(terminal) = input.terminal {
+            to.send(Typed::Size(size(terminal)))
+                .await
+                .map_err(|_| exited())?;
+        }
+        if input.end {
+            to.send(Typed::End).await.map_err(|_| exited())?;
+        }
+        Ok(())
+    }
+}
+
+impl NodeService {
+    /// Runs a command in a task on this node. `by` is the node that received the user's request.
+    pub(crate) async fn exec(
+        &self,
+        task: TaskId,
+        request: ExecRequest,
+        by: NodeRef,
+    ) -> Result<ItemStream<ExecOutput>, ApiError> {
+        if request.port.is_none() && request.command.first().is_none_or(String::is_empty) {
+            return Err(ApiError::invalid(
+                "command",
+                "no command given",
+                "specify a program and its arguments, for example sh",
+            ));
+        }
+        if !self.sessions.allows {
+            let text = "exec is disabled on this node";
+            return Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(
+                "remove `no_exec` from its configuration, or start it without `--no-exec`",
+            ));
+        }
+        let port = request.port;
+        let found = move |engine: &Engine| {
+            let held = engine.held().find(|held| held.task == task && held.runs);
+            let job = engine.hosted().find(|hosted| hosted.job == task.job);
+            let spec = job.and_then(|job| job.spec);
+            let port = port.and_then(|port| Some(Port::of(spec?, port, Transport::Tcp)));
+            let is_vm = spec.is_some_and(|spec| spec.vm.is_some());
+            let me = views::node_ref(engine, &engine.gossip().me());
+            let name = names::task(engine, task);
+            (held.map(|held| held.epoch), is_vm, port, me, name)
+        };
+        let (epoch, is_vm, port, me, name) = self.read(found).await?;
+        if is_vm && port.is_none() {
+            let text = "cannot run a command in a virtual machine";
+            return Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(
+                "use `starling logs` to see its console, or publish port 22 to log in",
+            ));
+        }
+        let not_running = || {
+            ApiError::new(
+                codes::ALREADY_FINISHED,
+                format!("task {name} is not running"),
+            )
+        };
+        let epoch = epoch.ok_or_else(not_running)?;
+        let (open, input) = self.sessions.begin()?;
+        let what = match request.port {
+            Some(port) => format!("connection to port {port} of task {name}"),
+            None => format!("running `{}` in task {name}", request.command.join(" ")),
+        };
+        self.emit_exec_event(task, &what, me, by);
+        let (output, received) = mpsc::channel(QUEUE);
+        let dialogue = Dialogue {
+            command: request.command,
+            terminal: request.terminal.map(size),
+            input,
+            output,
+        };
+        let session = open.1.to_string();
+        let executors = self.sessions.executors.clone();
+        let ended = async move {
+            let key = (task, epoch);
+            let code = match port {
+                Some(port) => match port.address(&executors, key).await {
+                    Ok(at) => forward_port(at, dialogue)
+                        .await
+                        .map_err(|error| error.to_string()),
+                    Err(error) => Err(error.to_string()),
+                },
+                None => executors
+                    .run_interactive(key, dialogue)
+                    .await
+                    .map_err(|error| error.to_string()),
+            };
+            code.map_err(|problem| ApiError::new(codes::IMPOSSIBLE, problem))
+        };
+        let first = ExecOutput {
+            session: Some(session),
+            ..ExecOutput::default()
+        };
+        Ok(output_stream(first, received, ended, open))
+    }
+
+    fn emit_exec_event(&self, task: TaskId, what: &str, me: NodeRef, by: NodeRef) {
+        let message = format!("{what}, requested through {}", by.label());
+        tracing::info!("{message}");
+        let event = Event {
+            seq: 0,
+            at_ms: self.clock.now().as_millis(),
+            node: me,
+            kind: EventKind::Exec,
+            job: Some(task.job.to_string()),
+            task: Some(task.to_string()),
+            subject: Some(by),
+            message,
+        };
+        self.handle
+            .events
+            .push(event, self.clock.dates(), (None, None));
+    }
+}
+
+/// Streams a command's output, followed by its exit code. Dropping the stream aborts the command.
+fn output_stream(
+    first: ExecOutput,
+    received: mpsc::Receiver<CommandOutput>,
+    ended: impl Future<Output = Result<i32, ApiError>> + Send + 'static,
+    open: SessionGuard,
+) -> ItemStream<ExecOutput> {
+    let received = ReceiverStream::new(received).map(|received| {
+        let (stream, bytes) = match &received {
+            CommandOutput::Out(bytes) => (LogStream::Out, bytes),
+            CommandOutput::Err(bytes) => (LogStream::Err, bytes),
+        };
+        Ok(ExecOutput {
+            chunk: Some(LogChunk::new(stream, bytes)),
+            ..ExecOutput::default()
+        })
+    });
+    // The output channel closes when the command exits, so the exit code is the last item.
+    let driven = AbortOnDropHandle::new(tokio::spawn(ended));
+    let last = stream::once(async move {
+        let _open = open;
+        let cancelled = |_| Err(ApiError::internal("the command was aborted"));
+        let code = driven.await.unwrap_or_else(cancelled)?;
+        Ok(ExecOutput {
+            exit_code: Some(code),
+            ..ExecOutput::default()
+        })
+    });
+    Box::pin(stream::iter([Ok(first)]).chain(received).chain(last))
+}
+
+impl Cluster {
+    /// The node on which a task runs or last ran.
+    pub(crate) async fn host_of(&self, task: &TaskRef) -> Result<(TaskId, NodeRef), ApiError> {
+        let (id, owner) = self.find_task(task).await?;
+        let tasks = self.tasks_from(id.job, &owner, vec![id.index]).await?;
+        let task = tasks.first();
+        let task = task.ok_or_else(|| ApiError::not_found("task", &id.to_string()))?;
+        let host = task.node.clone().ok_or_else(|| not_run(task))?;
+        Ok((id, host))
+    }
+
+    /// Runs a command in a task on any node.
+    pub(crate) async fn exec_in_task(
+        &self,
+        task: &TaskRef,
+        request: ExecRequest,
+    ) -> Result<ItemStream<ExecOutput>, ApiError> {
+        let (id, host) = self.host_of(task).await?;
+        let node = parse(&host)?;
+        let output = if host.id == self.me.id {
+            self.local.exec(id, request, self.me.clone()).await?
+        } else {
+            let request = call::Exec {
+                task: id,
+                request,
+                by: self.me.clone(),
+            };
+            starling_peer::subscribe(&self.net, node, &request).await?
+        };
+        // Prefix the session ID with the node, so that later input can be routed to it.
+        let named = output.map(move |output: Result<ExecOutput, ApiError>| {
+            output.map(|output| ExecOutput {
+                session: output.session.map(|session| format!("{node}.{session}")),
+                ..output
+            })
+        });
+        Ok(Box::pin(named))
+    }
+
+    /// Routes input to an exec session.
+    pub(crate) async fn send_exec_input(
+        &self,
+        session: &str,
+        input: ExecInput,
+    ) -> Result<(), ApiError> {
+        let parts = session.split_once('.');
+        let parts = parts.and_then(|(node, number)| {
+            Some((node.parse::<NodeId>().ok()?, number.parse::<u64>().ok()?))
+        });
+        let (node, session) = parts.ok_or_else(|| ApiError::not_found("session", session))?;
+        if node.to_string() == self.me.id {
+            return self.local.sessions.send_input(session, input).await;
+        }
+        starling_peer::ask(&self.net, node, &call::ExecInput { session, input }).await
+    }
+}

@@ -1,0 +1,77 @@
+//! Cluster-wide API requests, which any node can serve. Data that this node lacks is requested from other nodes over
+//! the links that carry gossip.
+
+#![doc(hidden)]
+// Only the deterministic packages must avoid the clock and unseeded randomness.
+#![allow(clippy::disallowed_methods)]
+
+mod anonymous_volumes;
+mod attempts;
+mod backend;
+mod batch;
+mod exec;
+mod fault_plan;
+mod faults;
+mod forget;
+mod gather;
+mod images;
+mod job_logs;
+mod keys;
+mod lifecycle;
+mod links;
+mod lookup;
+mod membership;
+mod metrics;
+mod node_service;
+pub mod notify;
+mod offers;
+mod performance;
+mod runs;
+mod secrets;
+mod serve;
+mod services;
+mod sharing;
+mod snapshot;
+mod task_logs;
+mod tokens;
+mod updates;
+mod volume_archives;
+mod volume_moves;
+mod volume_recovery;
+mod volume_status;
+mod volumes;
+mod warn;
+mod why;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use starling_api::NodeRef;
+use starling_net::Net;
+use starling_transfer::Contents;
+use starling_trust::join::Membership;
+use starling_wire::NodeId;
+
+pub use exec::Sessions;
+pub use forget::forget;
+pub use keys::Keys;
+pub use node_service::NodeService;
+pub use serve::serve;
+
+/// This node's access to the whole cluster.
+#[derive(Clone)]
+pub struct Cluster {
+    pub local: NodeService,
+    pub contents: Contents,
+    pub net: Net,
+    pub membership: Membership,
+    pub me: NodeRef,
+    pub keys: Keys,
+    pub data_dir: Arc<Path>,
+}
+
+/// The node to query about a job.
+enum Owner {
+    Local,
+    Remote(NodeId),
+}

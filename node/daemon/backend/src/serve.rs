@@ -1,0 +1,459 @@
+//! Serves requests from other daemons.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream;
+use starling_api::{
+    ApiError, Drain, EventKind, ExecOutput, ItemStream, JobSummary, NodeRef, Stopped, TaskView,
+    codes,
+};
+use starling_engine::sizing::SizingCommand::{Retarget, Unpin, Wake};
+use starling_engine::{Command, Engine, Job, Reply, Target};
+use starling_http::JobRef;
+use starling_net::{CallReply, IncomingCall};
+use starling_peer::call::{self, Call};
+use starling_peer::content::ContentRequest;
+use starling_peer::{PeerRequest, VolumeRequest};
+use starling_trust::members::{Access, Permit};
+use starling_views::partitions::{self, PartitionReport};
+use starling_views::why::why;
+use starling_views::{sharing, views};
+use starling_wire::{JobId, NodeId, TaskId, codec};
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
+
+use super::node_service::NodeService;
+use crate::offers::offers;
+
+/// Maximum size of a request in bytes.
+const MAX_REQUEST: usize = 64 * 1024;
+/// Time for which a request is left unanswered during an injected fault.
+const FAULT_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum size of a response chunk in bytes.
+const PIECE: usize = 256 * 1024;
+
+/// Serves calls until the channel closes. Each runs in its own Tokio task; the network layer limits their number.
+pub fn serve(
+    local: NodeService,
+    mut calls: mpsc::Receiver<IncomingCall>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        while let Some(call) = calls.recv().await {
+            let local = local.clone();
+            tokio::spawn(async move {
+                let mut reply = call.reply;
+                match codec::decode_shared::<PeerRequest>(&call.request, MAX_REQUEST) {
+                    Ok(request)
+                        if local.faults.silences(call.from) && !request.is_fault_control() =>
+                    {
+                        // Let the caller wait, as it would for an unreachable node.
+                        let _ =
+                            tokio::time::timeout(FAULT_SILENCE_TIMEOUT, reply.caller_gone()).await;
+                    }
+                    Ok(request) => authorise(&local, call.from, request, reply).await,
+                    Err(error) => {
+                        tracing::debug!(from = %call.from.short(), %error, "cannot decode a peer request");
+                        let error = ApiError::new(
+                            codes::BAD_REQUEST,
+                            "the node does not understand the request; it may run a different version",
+                        );
+                        send(reply, &codec::encode(&Err::<(), _>(error))).await;
+                    }
+                }
+            });
+        }
+    })
+}
+
+/// Serves a request for as long as the caller is permitted to make it.
+async fn authorise(local: &NodeService, from: NodeId, request: PeerRequest, reply: CallReply) {
+    let volumes = local.volumes.clone();
+    let is_sending = move |volume: &str| volumes.transfer(volume, from).is_some();
+    match Permit::new(&local.handle, from, &request, is_sending).await {
+        Ok(permit) => tokio::select! {
+            () = dispatch(local, (from, permit.access), request, reply) => {}
+            () = permit.clone().revoked() => {}
+        },
+        // A chunk list has no error format. An empty one makes the caller try another node.
+        Err(_) if matches!(request, PeerRequest::Content(ContentRequest::List(_))) => {
+            let _ = reply.finish().await;
+        }
+        Err(error) => {
+            tracing::debug!(from = %from.short(), %error, "refused a peer request");
+            send(reply, &codec::encode(&Err::<(), _>(error))).await;
+        }
+    }
+}
+
+/// Serves the requests that need the content store, or whose response depends on the caller.
+async fn dispatch(
+    local: &NodeService,
+    (from, access): (NodeId, Access),
+    request: PeerRequest,
+    reply: CallReply,
+) {
+    let (contents, is_full) = (&local.contents, access == Access::Full);
+    match request {
+        // The cache may still have a volume's earlier copies, whose names every node knows.
+        PeerRequest::Content(ContentRequest::List(name))
+            if !is_full && !contents.store().is_in_use(name) =>
+        {
+            let _ = reply.finish().await;
+        }
+        PeerRequest::Content(ContentRequest::Keep {
+            volume,
+            parts,
+            from,
+        }) => {
+            let copy = (volume, parts, from);
+            local.volume_transfers.receive_volume(copy, reply).await;
+        }
+        PeerRequest::Content(ContentRequest::Archive(request)) => {
+            local.volume_transfers.answer_archive(request, reply).await;
+        }
+        PeerRequest::Content(request) => contents.answer(from, request, reply).await,
+        PeerRequest::Ingress(request) => {
+            let node = local.for_ingress();
+            local.ingress.answer_peer(&node, from, request, reply).await;
+        }
+        PeerRequest::Secret(call) => send(reply, &local.secrets.answer(from, call).await).await,
+        PeerRequest::Batch(job, request) => {
+            let changed = local.batch(contents, Some(from), job, request);
+            respond::<call::Batch>(reply, &changed.await).await;
+        }
+        PeerRequest::Job { id, tasks } => {
+            let job = local.job(id, tasks).await;
+            respond::<call::Job>(reply, &job.map(|job| job.map(|job| access.job(job)))).await;
+        }
+        PeerRequest::Events {
+            follow,
+            new_only,
+            since_ms,
+        } => {
+            let events = local.events(follow, new_only, since_ms);
+            let events = events.filter(move |event| {
+                is_full || !event.as_ref().is_ok_and(|it| it.kind == EventKind::Exec)
+            });
+            respond_with_stream::<call::Events, _>(reply, Box::pin(events)).await;
+        }
+        PeerRequest::Endpoints => {
+            respond_with_stream::<starling_services::Endpoints, _>(
+                reply,
+                local.services.local_endpoints(is_full),
+            )
+            .await;
+        }
+        PeerRequest::Exec { task, request, .. } => {
+            let by = local.read(move |engine| views::node_ref(engine, &from));
+            let output = async { local.exec(task, request, by.await?).await };
+            let failed = |error| Box::pin(stream::iter([Err(error)])) as ItemStream<ExecOutput>;
+            respond_with_stream::<call::Exec, _>(reply, output.await.unwrap_or_else(failed)).await;
+        }
+        request => answer(local, request, reply).await,
+    }
+}
+
+async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
+    match request {
+        PeerRequest::Jobs => respond::<call::Jobs>(reply, &local.jobs().await).await,
+        PeerRequest::Find(text) => respond::<call::Find>(reply, &local.find(&text).await).await,
+        PeerRequest::Key(key) => respond::<call::Key>(reply, &local.job_of_key(key).await).await,
+        PeerRequest::Why(task) => respond::<call::Why>(reply, &local.why(task).await).await,
+        PeerRequest::Join { proof, name } => {
+            let admitted = starling_trust::join::admit(&local.handle, proof, &name).await;
+            respond::<starling_trust::join::Join>(reply, &Ok::<_, ApiError>(admitted)).await;
+        }
+        PeerRequest::Cuts => respond::<call::Cuts>(reply, &local.account().await).await,
+        PeerRequest::StopJob(job) => {
+            respond::<call::StopJob>(reply, &local.stop(Target::Job(job)).await).await
+        }
+        PeerRequest::StopTask(task) => {
+            respond::<call::StopTask>(reply, &local.stop(Target::Task(task)).await).await
+        }
+        PeerRequest::Drain { on, deadline } => {
+            respond::<call::Drain>(reply, &local.drain(on, deadline).await).await;
+        }
+        PeerRequest::Logs { task, tail, follow } => {
+            respond_with_stream::<call::Logs, _>(reply, local.logs(task, tail, follow)).await;
+        }
+        PeerRequest::Output(query) => {
+            respond_with_stream::<call::Output, _>(reply, local.output(query)).await
+        }
+        PeerRequest::Attempts(job, bounds) => {
+            respond::<call::Attempts>(reply, &local.stored_attempts(job, &bounds).await).await;
+        }
+        PeerRequest::Tasks { job, tasks } => {
+            respond::<call::Tasks>(reply, &local.tasks(job, tasks).await).await
+        }
+        PeerRequest::Known(jobs) => respond::<call::Known>(reply, &local.known(jobs).await).await,
+        PeerRequest::Residents => respond::<call::Residents>(reply, &local.residents().await).await,
+        PeerRequest::Metrics => respond::<call::Metrics>(reply, &local.metrics().await).await,
+        PeerRequest::Audit(query) => {
+            respond::<call::Audit>(reply, &local.audit.read(query).await).await
+        }
+        PeerRequest::ApiAddresses => {
+            let api = local.api.clone();
+            respond::<call::ApiAddresses>(
+                reply,
+                &local.read(move |engine| api.for_clients(engine)).await,
+            )
+            .await;
+        }
+        PeerRequest::WhyAt { task, at_ms } => {
+            respond::<call::WhyAt>(reply, &local.why_at(task, at_ms).await).await
+        }
+        PeerRequest::Submit(spec) => {
+            respond::<call::Submit>(reply, &local.submit(*spec).await).await
+        }
+        PeerRequest::Change { job, change } => {
+            respond::<call::Change>(reply, &local.change(job, change).await).await;
+        }
+        PeerRequest::Start(job) => respond::<call::Start>(reply, &local.start(job).await).await,
+        PeerRequest::Offers(job, query) => {
+            respond::<call::Offers>(reply, &offers(&local.handle, local.clock, job, query).await)
+                .await;
+        }
+        PeerRequest::Trigger(job) => {
+            respond::<call::Trigger>(reply, &local.trigger(job).await).await
+        }
+        PeerRequest::ExecInput { session, input } => {
+            respond::<call::ExecInput>(reply, &local.sessions.send_input(session, input).await)
+                .await;
+        }
+        PeerRequest::Volume(VolumeRequest::Use(volume)) => {
+            respond::<super::volumes::Use>(reply, &local.volume_use(volume).await).await;
+        }
+        PeerRequest::Volume(VolumeRequest::Status) => {
+            respond::<super::volume_status::Status>(reply, &local.local_volumes().await).await
+        }
+        PeerRequest::Volume(VolumeRequest::RemoveLeftovers(volume)) => {
+            respond::<call::RemoveLeftovers>(reply, &local.remove_leftovers(&volume).await).await;
+        }
+        PeerRequest::Volume(VolumeRequest::Promote { volume, older }) => {
+            respond::<call::Promote>(reply, &local.promote_volume(volume, older).await).await;
+        }
+        PeerRequest::Volume(VolumeRequest::Adopt { volume, force }) => {
+            respond::<call::Adopt>(reply, &local.adopt_volume(volume, force).await).await;
+        }
+        PeerRequest::Volume(VolumeRequest::Remove(volume)) => {
+            respond::<call::Remove>(reply, &local.remove_volume(volume).await).await;
+        }
+        PeerRequest::Volume(VolumeRequest::Copy { volume, to, moves }) => {
+            let progress = local.copy_volume(volume, to, moves).await;
+            let failed = |error| Box::pin(stream::iter([Err(error)])) as ItemStream<_>;
+            respond_with_stream::<call::Copy, _>(reply, progress.unwrap_or_else(failed)).await;
+        }
+        PeerRequest::Snapshot => {
+            respond::<call::Snapshot>(reply, &local.snapshot_part().await).await
+        }
+        PeerRequest::Projects => {
+            respond::<call::Projects>(reply, &local.read(sharing::projects).await).await
+        }
+        PeerRequest::Allocations => {
+            respond::<call::Allocations>(reply, &local.read(sharing::allocations).await).await
+        }
+        PeerRequest::Rebalance(job) => {
+            respond::<call::Rebalance>(reply, &local.rebalance(job).await).await
+        }
+        PeerRequest::Performance(job) => {
+            respond::<super::performance::Performance>(reply, &local.performance(job).await).await
+        }
+        PeerRequest::Wake(job) => {
+            respond::<call::Wake>(reply, &local.sizing(Wake(job)).await).await
+        }
+        PeerRequest::Unpin(job) => {
+            respond::<call::Unpin>(reply, &local.sizing(Unpin(job)).await).await
+        }
+        PeerRequest::Retarget(job, sizing) => {
+            respond::<call::Retarget>(reply, &local.sizing(Retarget(job, sizing)).await).await;
+        }
+        PeerRequest::Leave => respond::<call::Leave>(reply, &local.leave().await).await,
+        PeerRequest::MakeFaults(parts) => {
+            respond::<call::MakeFaults>(reply, &local.faults.accept(parts)).await
+        }
+        PeerRequest::Faults => respond::<call::Faults>(reply, &Ok(local.faults.views())).await,
+        PeerRequest::EndFaults(request) => {
+            respond::<call::EndFaults>(reply, &Ok(local.faults.end(request))).await
+        }
+        PeerRequest::Connect {
+            task,
+            epoch,
+            port,
+            caller,
+        } => {
+            let key = (task, epoch);
+            local
+                .services
+                .accept_connection(key, port, caller, reply)
+                .await;
+        }
+        PeerRequest::Exchange { task, epoch, port } => {
+            local.services.exchange((task, epoch), port, reply).await;
+        }
+        // Served by `dispatch`.
+        PeerRequest::Job { .. } | PeerRequest::Events { .. } => {}
+        PeerRequest::Endpoints | PeerRequest::Exec { .. } => {}
+        PeerRequest::Content(_)
+        | PeerRequest::Ingress(_)
+        | PeerRequest::Secret(_)
+        | PeerRequest::Batch(..) => {}
+    }
+}
+
+/// Sends a complete response.
+async fn respond<C: Call<Reply: serde::Serialize>>(
+    reply: CallReply,
+    answer: &Result<C::Reply, ApiError>,
+) {
+    send(reply, &C::reply(answer)).await;
+}
+
+async fn send(mut reply: CallReply, bytes: &[u8]) {
+    for piece in bytes.chunks(PIECE) {
+        if reply.send(piece.to_vec()).await.is_err() {
+            return;
+        }
+    }
+    let _ = reply.finish().await;
+}
+
+/// Streams a response until it ends or the caller disconnects.
+async fn respond_with_stream<C: Call<Reply = ItemStream<T>>, T: serde::Serialize>(
+    mut reply: CallReply,
+    mut stream: C::Reply,
+) {
+    loop {
+        let item = tokio::select! {
+            item = stream.next() => item,
+            () = reply.caller_gone() => return,
+        };
+        let Some(item) = item else { break };
+        if reply.send(codec::encode(&item)).await.is_err() {
+            return;
+        }
+    }
+    let _ = reply.finish().await;
+}
+
+impl NodeService {
+    /// Summaries of the jobs that this node owns.
+    pub(crate) async fn jobs(&self) -> Result<Vec<JobSummary>, ApiError> {
+        let dates = self.clock.dates();
+        self.read(move |engine| {
+            engine
+                .jobs()
+                .map(|job| views::summary(engine, job, dates))
+                .collect()
+        })
+        .await
+    }
+
+    /// Summaries of the owned jobs that match a name or ID prefix.
+    pub(crate) async fn find(&self, text: &str) -> Result<Vec<JobSummary>, ApiError> {
+        let (wanted, dates) = (text.parse::<JobRef>()?, self.clock.dates());
+        self.read(move |engine| {
+            let is_wanted = |job: &&Job| {
+                wanted.matches(job.id) || wanted.is_name_of(&job.spec.project, &job.spec.name)
+            };
+            let jobs = engine.jobs().filter(is_wanted);
+            jobs.map(|job| views::summary(engine, job, dates)).collect()
+        })
+        .await
+    }
+
+    /// A job, if this node owns it.
+    pub(crate) async fn job(
+        &self,
+        id: JobId,
+        tasks: bool,
+    ) -> Result<Option<starling_api::JobDetail>, ApiError> {
+        let dates = self.clock.dates();
+        self.read(move |engine| {
+            let job = engine.job(id);
+            job.map(|job| views::detail(engine, job, tasks, dates))
+        })
+        .await
+    }
+
+    /// Selected tasks of a job, if this node owns it.
+    pub(crate) async fn tasks(
+        &self,
+        job: JobId,
+        tasks: Vec<u32>,
+    ) -> Result<Option<Vec<TaskView>>, ApiError> {
+        let dates = self.clock.dates();
+        self.read(move |engine| {
+            let job = engine.job(job);
+            job.map(|job| views::tasks(engine, job, &tasks, dates))
+        })
+        .await
+    }
+
+    /// The subset of `jobs` that this node owns or hosts.
+    pub(crate) async fn known(&self, jobs: Vec<JobId>) -> Result<Vec<JobId>, ApiError> {
+        self.read(move |engine| {
+            let hosted: BTreeSet<JobId> = engine.hosted().map(|hosted| hosted.job).collect();
+            let known = |job: &JobId| engine.job(*job).is_some() || hosted.contains(job);
+            jobs.into_iter().filter(known).collect()
+        })
+        .await
+    }
+
+    /// The placement decision for a task of an owned job.
+    pub(crate) async fn why(
+        &self,
+        task: TaskId,
+    ) -> Result<Option<starling_api::WhyView>, ApiError> {
+        let dates = self.clock.dates();
+        self.read(move |engine| why(engine, task, dates)).await
+    }
+
+    /// This node's report of network partitions.
+    pub(crate) async fn account(&self) -> Result<PartitionReport, ApiError> {
+        let dates = self.clock.dates();
+        self.read(move |engine| partitions::account(engine, dates))
+            .await
+    }
+
+    /// Stops an owned job or one of its tasks.
+    pub(crate) async fn stop(&self, target: Target) -> Result<Stopped, ApiError> {
+        let name = match target {
+            Target::Job(job) => job.to_string(),
+            Target::Task(task) => task.to_string(),
+        };
+        match self.command(Command::Stop(target)).await? {
+            Reply::Stopping(tasks) => Ok(Stopped {
+                target: name,
+                tasks,
+            }),
+            other => Err(ApiError::internal(format!("unexpected reply: {other:?}"))),
+        }
+    }
+
+    /// Leaves the cluster: the node's tasks are rescheduled and its daemon exits.
+    pub(crate) async fn leave(&self) -> Result<NodeRef, ApiError> {
+        let me = |engine: &Engine| views::node_ref(engine, &engine.gossip().me());
+        let me = self.read(me).await?;
+        let handle = self.handle.clone();
+        // Do not wait, because the response must be sent before the daemon exits.
+        tokio::spawn(async move { handle.command(Command::Leave).await });
+        Ok(me)
+    }
+
+    /// Starts or cancels a drain of this node.
+    pub(crate) async fn drain(
+        &self,
+        on: bool,
+        deadline: Option<Duration>,
+    ) -> Result<Drain, ApiError> {
+        self.command(Command::Drain { on, deadline }).await?;
+        self.read(move |engine| Drain {
+            node: views::node_ref(engine, &engine.gossip().me()),
+            draining: on,
+            running: engine.gossip().my_load().running,
+        })
+        .await
+    }
+}

@@ -1,0 +1,173 @@
+//! Projects, allocations and rebalancing across the cluster.
+
+use serde::de::DeserializeOwned;
+use starling_api::{
+    AllocationsView, Answer, ApiError, ImbalanceView, NodeRef, ProjectList, ProjectView, SetProject,
+};
+use starling_engine::{Command, Engine, Job, JobState};
+use starling_gossip::MemberState;
+use starling_http::JobRef;
+use starling_peer::call::{self, Call};
+use starling_placement::Amounts;
+use starling_placement::fairness::DEFAULT_WEIGHT;
+use starling_request::project_settings;
+use starling_views::{names, sharing, views};
+use starling_wire::{JobId, Restart};
+
+use super::node_service::NodeService;
+use super::{Cluster, Owner};
+
+/// The first protocol version with projects, holds and rebalancing.
+const FIRST_PROTOCOL: u32 = 8;
+
+/// The members whose protocol version is below `protocol`.
+fn outdated(engine: &Engine, protocol: u32) -> Vec<NodeRef> {
+    let members = engine.gossip().members().filter(|member| {
+        member.state != MemberState::Left
+            && member.fixed.is_some_and(|fixed| fixed.protocol < protocol)
+    });
+    members
+        .map(|member| views::node_ref(engine, &member.node))
+        .collect()
+}
+
+fn imbalance(engine: &Engine, job: JobId) -> Option<ImbalanceView> {
+    let imbalance = engine.imbalance(job);
+    let mut view = ImbalanceView::default();
+    (view.job, view.name) = (job.to_string(), names::job(engine, job));
+    (view.moves, view.obstacle) = (imbalance.moves, imbalance.obstacle.map(str::to_owned));
+    (view.moves > 0).then_some(view)
+}
+
+impl NodeService {
+    /// Rebalances one or all of the services whose acting owner is this node. Returns those that are not balanced yet.
+    pub(crate) async fn rebalance(
+        &self,
+        job: Option<JobId>,
+    ) -> Result<Vec<ImbalanceView>, ApiError> {
+        if let Some(job) = job {
+            self.command(Command::Rebalance(job)).await?;
+            return self
+                .read(move |engine| imbalance(engine, job).into_iter().collect())
+                .await;
+        }
+        let unbalanced = |engine: &Engine| {
+            let me = engine.gossip().me();
+            let is_service = |job: &&Job| {
+                job.actor == me
+                    && job.state == JobState::Active
+                    && job.spec.restart == Restart::Always
+            };
+            let services = engine.jobs().filter(is_service);
+            services
+                .filter_map(|job| Some((job.id, imbalance(engine, job.id)?)))
+                .collect::<Vec<_>>()
+        };
+        let mut views = Vec::new();
+        for (job, view) in self.read(unbalanced).await? {
+            // A refusal means that the job has just finished or changed its owner.
+            if self.handle.command(Command::Rebalance(job)).await?.is_ok() {
+                views.push(view);
+            }
+        }
+        Ok(views)
+    }
+}
+
+impl Cluster {
+    /// Sends a request to the other members. Those below version `protocol` do not understand it, and are not reported
+    /// as silent.
+    pub(crate) async fn ask_upgraded<T: DeserializeOwned>(
+        &self,
+        request: &impl Call<Reply = T>,
+        protocol: u32,
+    ) -> Result<Answer<T>, ApiError> {
+        let (answers, mut silent) = self.ask_all(request).await?;
+        let outdated = self.local.read(move |it| outdated(it, protocol)).await?;
+        silent.retain(|node| !outdated.contains(node));
+        let items = answers.into_iter().map(|(_, answer)| answer).collect();
+        Ok(Answer { items, silent })
+    }
+
+    pub(crate) async fn list_projects(&self) -> Result<ProjectList, ApiError> {
+        let remote = self.ask_upgraded(&call::Projects, FIRST_PROTOCOL).await?;
+        let list = move |engine: &Engine| {
+            let reports = sharing::projects(engine)
+                .into_iter()
+                .chain(remote.items.into_iter().flatten());
+            let mut list = ProjectList::default();
+            list.items = sharing::merge_projects(reports, &sharing::capacity(engine));
+            (list.silent, list.outdated) = (remote.silent, outdated(engine, FIRST_PROTOCOL));
+            list
+        };
+        self.local.read(list).await
+    }
+
+    pub(crate) async fn change_project(&self, change: SetProject) -> Result<ProjectList, ApiError> {
+        let projects = self.local.read(Engine::projects).await?;
+        let current = projects
+            .into_iter()
+            .find(|project| project.name == change.name);
+        let (weight, quota) = current.map_or_else(
+            || (DEFAULT_WEIGHT, Amounts::default()),
+            |project| (project.weight, project.quota),
+        );
+        let (weight, quota) = project_settings(&change, (weight, &quota))?;
+        let (name, weight) = (
+            change.name.clone(),
+            (weight != DEFAULT_WEIGHT).then_some(weight),
+        );
+        self.local
+            .command(Command::SetProject {
+                name,
+                weight,
+                quota,
+            })
+            .await?;
+        let mut list = self.list_projects().await?;
+        list.items.retain(|project| project.name == change.name);
+        if list.items.is_empty() {
+            // A project with neither settings nor jobs is not listed.
+            let mut project = ProjectView::default();
+            (project.name, project.weight) = (change.name, 1.0);
+            list.items.push(project);
+        }
+        Ok(list)
+    }
+
+    pub(crate) async fn list_allocations(&self) -> Result<Answer<AllocationsView>, ApiError> {
+        let mut all = self
+            .ask_upgraded(&call::Allocations, FIRST_PROTOCOL)
+            .await?;
+        all.items.push(self.local.read(sharing::allocations).await?);
+        all.items
+            .retain(|there| !there.holds.is_empty() || !there.items.is_empty());
+        all.items.sort_by(|a, b| a.node.label().cmp(b.node.label()));
+        Ok(all)
+    }
+
+    pub(crate) async fn rebalance_services(
+        &self,
+        job: Option<JobRef>,
+    ) -> Result<Answer<ImbalanceView>, ApiError> {
+        if let Some(job) = job {
+            let items = match self.find(&job).await? {
+                (id, Owner::Local) => self.local.rebalance(Some(id)).await,
+                (id, Owner::Remote(node)) => {
+                    starling_peer::ask(&self.net, node, &call::Rebalance(Some(id))).await
+                }
+            };
+            return items.map(Answer::complete);
+        }
+        let mut items = self.local.rebalance(None).await?;
+        let remote = self
+            .ask_upgraded(&call::Rebalance(None), FIRST_PROTOCOL)
+            .await?;
+        items.extend(remote.items.into_iter().flatten());
+        items.sort_by(|a, b| (&a.name, &a.job).cmp(&(&b.name, &b.job)));
+        Ok(Answer {
+            items,
+            silent: remote.silent,
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! Warnings for a submitted job that is less durable, available or isolated than the user may expect.
+
+use starling_engine::Engine;
+use starling_placement::{ClassId, Need, NodeFacts, could_ever};
+use starling_spec::labels::{MEMORY_CGROUP, MEMORY_CGROUP_REMEDY};
+use starling_wire::JobSpec;
+use starling_wire::job::Partition;
+
+/// Maximum number of nodes named in a warning.
+const MAX_NAMES: usize = 3;
+
+/// The warnings for a job with `owners` owners, of which `copies` have stored it.
+pub(crate) fn warnings(policy: Partition, owners: usize, copies: u32) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if (copies as usize) < owners / 2 + 1 {
+        warnings.push(format!(
+            "the job is stored on only {copies} of its {owners} owners so far; it is lost if those fail"
+        ));
+    }
+    if policy == Partition::Stop && owners < 3 {
+        let what = match owners {
+            0 | 1 => {
+                "the job's lease depends on one node, so the job waits while that node is unreachable"
+            }
+            _ => {
+                "the job's lease depends on two nodes, so the job waits while either is unreachable"
+            }
+        };
+        warnings.push(format!(
+            "partition = stop: {what}; a job submitted to three or more nodes tolerates the loss of one"
+        ));
+    }
+    warnings
+}
+
+/// The warning for a job with a memory limit that could run on nodes that cannot enforce it.
+pub(crate) fn unenforced_memory_limit(engine: &Engine, spec: &JobSpec) -> Option<String> {
+    // A virtual machine cannot use more memory than it was given.
+    spec.memory_limit.filter(|_| spec.vm.is_none())?;
+    let need = Need {
+        resources: spec.need,
+        constraints: &spec.constraints,
+        class: ClassId::default(),
+        max_slowdown: f64::INFINITY,
+    };
+    let members = engine.gossip().members();
+    let live = members.filter(|member| member.state.is_live());
+    let affected = live.filter_map(|member| member.fixed).filter(|fixed| {
+        let facts = NodeFacts {
+            capacity: fixed.capacity,
+            labels: &fixed.labels,
+            platform: &fixed.platform,
+        };
+        fixed.labels.contains_key(MEMORY_CGROUP) && could_ever(&need, &facts).is_ok()
+    });
+    let mut names: Vec<&str> = affected.map(|fixed| fixed.name.as_str()).collect();
+    names.sort_unstable();
+    if names.len() > MAX_NAMES {
+        names.splice(MAX_NAMES.., ["and others"]);
+    }
+    (!names.is_empty()).then(|| {
+        format!(
+            "the memory limit is not enforced on {}, where the memory cgroup is disabled; {MEMORY_CGROUP_REMEDY}",
+            names.join(", ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warns_only_about_reduced_durability_or_availability() {
+        for (owners, copies) in [(1, 1), (2, 2), (3, 2), (3, 3)] {
+            let found = warnings(Partition::Keep, owners, copies);
+            assert!(found.is_empty(), "{owners} {copies}: {found:?}");
+        }
+        assert!(warnings(Partition::Stop, 3, 2).is_empty());
+        let one = warnings(Partition::Keep, 3, 1);
+        assert!(
+            one.len() == 1 && one[0].contains("1 of its 3 owners"),
+            "{one:?}"
+        );
+        for (owners, word) in [(1, "one node"), (2, "two nodes")] {
+            let found = warnings(Partition::Stop, owners, 2);
+            assert!(found.len() == 1 && found[0].contains(word), "{found:?}");
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! Runs the readiness and health checks of this node's tasks, independently, with limited concurrency and a timeout.
+//! Changes are reported to the engine.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use starling_engine::Engine;
+use starling_exec::{ExecEvent, Executor as _, Executors};
+use starling_local::handle::Handle;
+use starling_services::task_port::Port;
+use starling_wire::{Epoch, Health, HealthCheck, JobSpec, Outcome, Readiness, TaskId, Transport};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::http_get;
+
+/// Interval between updates of the task list, with and without checked tasks.
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
+/// Minimum interval between those updates, however many tasks start and end.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Minimum interval between the first checks of a task that clients may be waiting for.
+const MIN_STARTUP_INTERVAL: Duration = Duration::from_millis(5);
+/// Maximum number of checks, and of concurrent probes.
+const MAX_TASKS: usize = 1_024;
+const MAX_CONCURRENT: usize = 16;
+/// Number of consecutive failures after which a ready task becomes unready.
+const FAILURES: u32 = 3;
+/// Maximum size of a response body in bytes.
+const MAX_RESPONSE: usize = 1 << 20;
+
+/// Health check defaults, as in container runtimes. Intervals are in milliseconds.
+const HEALTH_INTERVAL_MS: u32 = 30_000;
+const HEALTH_RETRIES: u32 = 3;
+const HEALTH_START_INTERVAL_MS: u32 = 5_000;
+
+/// Interval at which the state of a group is read, in milliseconds.
+const GROUP_INTERVAL_MS: u32 = 200;
+
+type Key = (TaskId, Epoch);
+
+/// The kind of check.
+#[derive(Clone, Debug)]
+enum Check {
+    /// Whether the task can serve requests.
+    Ready(Readiness),
+    /// Whether the task is healthy. An unhealthy task is stopped.
+    Health(HealthCheck),
+}
+
+/// Runs checks until the event channel closes.
+pub async fn check(engine: Handle, executors: Executors, events: mpsc::Sender<ExecEvent>) {
+    let mut checks = JoinSet::new();
+    let mut known: BTreeMap<(Key, bool), AbortHandle> = BTreeMap::new();
+    let mut healthy: BTreeMap<Key, Arc<AtomicBool>> = BTreeMap::new();
+    let permits = Arc::new(Semaphore::new(MAX_CONCURRENT));
+    let mut changes = engine.task_changes();
+    while !events.is_closed() {
+        let interval = match known.is_empty() {
+            true => POLL_INTERVAL.1,
+            false => POLL_INTERVAL.0,
+        };
+        sleep(MIN_POLL_INTERVAL).await;
+        let _ = timeout(interval, changes.changed()).await;
+        while checks.try_join_next().is_some() {}
+        let Ok(due) = engine.read(due).await else {
+            continue;
+        };
+        known.retain(|key, check| {
+            let stays = due.contains_key(key);
+            if !stays {
+                check.abort();
+            }
+            stays
+        });
+        healthy.retain(|key, _| due.contains_key(&(*key, true)));
+        // In reverse, so that a task's health check is known before its readiness check.
+        for ((key, is_health), kind) in due.into_iter().rev() {
+            if is_health {
+                healthy.entry(key).or_default();
+            }
+            let probe = Probe {
+                key,
+                executors: executors.clone(),
+                permits: Arc::clone(&permits),
+                target: kind.1,
+                is_healthy: healthy.get(&key).cloned(),
+            };
+            let events = events.clone();
+            known
+                .entry((key, is_health))
+                .or_insert_with(|| match kind.0 {
+                    Check::Ready(ready) => checks.spawn(probe.watch_readiness(ready, events)),
+                    Check::Health(health) => checks.spawn(probe.watch_health(health, events)),
+                });
+        }
+    }
+}
+
+/// The checks of this node's allocations. The flag in the key marks health checks.
+fn due(engine: &Engine) -> BTreeMap<(Key, bool), (Check, ProbeTarget)> {
+    let jobs = engine.hosted().flat_map(|hosted| {
+        let spec = hosted.spec;
+        let ready = spec.filter(|spec| spec.has_ready_check()).map(|spec| {
+            let ready = spec.ready.as_deref().cloned().unwrap_or_else(|| Readiness {
+                interval_ms: GROUP_INTERVAL_MS,
+                ..Readiness::default()
+            });
+            let target = ProbeTarget::new(spec, ready.port, &ready.path, ready.command.clone());
+            (Check::Ready(ready), target)
+        });
+        let health = spec.and_then(|spec| {
+            let health = spec.health.as_deref()?;
+            let target = ProbeTarget::new(spec, health.port, &health.path, health.command());
+            Some((Check::Health(health.clone()), target))
+        });
+        let kind = [(false, ready), (true, health)].into_iter();
+        kind.filter_map(move |(is_health, kind)| Some(((hosted.job, is_health), kind?)))
+    });
+    let jobs: BTreeMap<_, _> = jobs.collect();
+    if jobs.is_empty() {
+        return BTreeMap::new();
+    }
+    let held = engine.held().filter(|held| held.ended.is_none());
+    let due = held.flat_map(|held| {
+        let key = (held.task, held.epoch);
+        let kind = [false, true].into_iter();
+        let kind = kind.filter_map(|is_health| {
+            let kind = jobs.get(&(held.task.job, is_health))?.clone();
+            Some(((key, is_health), kind))
+        });
+        kind.collect::<Vec<_>>()
+    });
+    due.take(MAX_TASKS).collect()
+}
+
+/// The port, path or command that a check probes.
+#[derive(Clone, Debug)]
+struct ProbeTarget {
+    port: Port,
+    path: String,
+    command: Vec<String>,
+    /// Whether clients may be waiting for the task, because its job sleeps or is scaled by a target.
+    is_urgent: bool,
+    /// Whether the job has init steps or sidecars.
+    is_group: bool,
+    /// Whether the job has a readiness check of its own.
+    has_ready: bool,
+}
+
+impl ProbeTarget {
+    fn new(spec: &JobSpec, port: u16, path: &str, command: Vec<String>) -> Self {
+        Self {
+            port: Port::of(spec, port, Transport::Tcp),
+            path: path.to_owned(),
+            is_urgent: spec.sizing.sleep_after_ms.is_some() || spec.sizing.count.is_some(),
+            is_group: !spec.group.is_empty(),
+            has_ready: spec.ready.is_some(),
+            command,
+        }
+    }
+}
+
+/// Probes one allocation.
+struct Probe {
+    key: Key,
+    target: ProbeTarget,
+    executors: Executors,
+    permits: Arc<Semaphore>,
+    /// Whether the health check that this daemon runs has passed, if there is one.
+    is_healthy: Option<Arc<AtomicBool>>,
+}
+
+const fn millis(millis: u32, usual: u32) -> Duration {
+    Duration::from_millis(if millis == 0 { usual } else { millis } as u64)
+}
+
+/// The interval between the checks of a task that clients may have awaited since this time.
+fn startup_interval(since: Instant) -> Duration {
+    MIN_STARTUP_INTERVAL.max(since.elapsed() / 4)
+}
+
+impl Probe {
+    async fn watch_readiness(self, ready: Readiness, events: mpsc::Sender<ExecEvent>) {
+        let pause = Duration::from_millis(ready.interval_ms.into());
+        let within = Duration::from_millis(ready.timeout_ms.into());
+        let (mut reported, mut failures) = (None, 0);
+        let mut awaited_since = self.target.is_urgent.then(Instant::now);
+        loop {
+            let answers = self.is_ready(within).await;
+            failures = if answers { 0 } else { failures + 1 };
+            let ready = answers || (reported == Some(true) && failures < FAILURES);
+            if reported.replace(ready) != Some(ready) {
+                let (task, epoch) = self.key;
+                let event = ExecEvent::Ready { task, epoch, ready };
+                if events.send(event).await.is_err() {
+                    return;
+                }
+            }
+            awaited_since = awaited_since.filter(|_| !ready);
+            let early = awaited_since.map(startup_interval);
+            sleep(early.map_or(pause, |early| early.min(pause))).await;
+        }
+    }
+
+    /// A group must be up. Without a readiness check of its own, a task must then be healthy.
+    async fn is_ready(&self, within: Duration) -> bool {
+        let ProbeTarget {
+            is_group,
+            has_ready,
+            ..
+        } = self.target;
+        if is_group && !self.executors.is_group_ready(self.key, !has_ready) {
+            return false;
+        }
+        match has_ready {
+            true => self.ask(within).await.is_ok(),
+            false => self.is_healthy.iter().all(|it| it.load(Ordering::Relaxed)),
+        }
+    }
+
+    async fn watch_health(self, check: HealthCheck, events: mpsc::Sender<ExecEvent>) {
+        let (task, epoch) = self.key;
+        let within = millis(check.timeout_ms, HEALTH_INTERVAL_MS);
+        let (mut reported, mut failures) = (Health::Starting, 0);
+        let report = async |health| {
+            if let Some(is_healthy) = &self.is_healthy {
+                is_healthy.store(health == Health::Healthy, Ordering::Relaxed);
+            }
+            let event = ExecEvent::Health {
+                task,
+                epoch,
+                health,
+            };
+            events.send(event).await.is_ok()
+        };
+        if !report(reported).await {
+            return;
+        }
+        while self.target.is_group && !self.executors.has_started_main(self.key) {
+            sleep(Duration::from_millis(GROUP_INTERVAL_MS.into())).await;
+        }
+        let starts_until = Instant::now() + Duration::from_millis(check.start_period_ms.into());
+        let mut awaited_since = self.target.is_urgent.then(Instant::now);
+        loop {
+            let starts = reported == Health::Starting && Instant::now() < starts_until;
+            let interval = match starts {
+                true => millis(check.start_interval_ms, HEALTH_START_INTERVAL_MS),
+                false => millis(check.interval_ms, HEALTH_INTERVAL_MS),
+            };
+            let due = Instant::now() + interval;
+            let has_passed = match awaited_since {
+                Some(since) => self.passes_early(since, due, within).await,
+                None => false,
+            };
+            let result = if has_passed {
+                Ok(())
+            } else {
+                sleep_until(due).await;
+                self.ask(within).await
+            };
+            match result {
+                Ok(()) => {
+                    (failures, awaited_since) = (0, None);
+                    if reported != Health::Healthy && !report(Health::Healthy).await {
+                        return;
+                    }
+                    reported = Health::Healthy;
+                }
+                Err(_) if starts => {}
+                Err(why) => {
+                    failures += 1;
+                    let most = Some(check.retries).filter(|most| *most > 0);
+                    if failures >= most.unwrap_or(HEALTH_RETRIES) {
+                        report(Health::Unhealthy).await;
+                        let outcome = Outcome::Failed(format!("unhealthy: {why}"));
+                        return self.executors.stop(task, epoch, outcome);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Whether a starting task passes an additional probe before the next regular one is `due`. Failures do not count.
+    async fn passes_early(&self, since: Instant, due: Instant, within: Duration) -> bool {
+        while Instant::now() + startup_interval(since) < due {
+            sleep(startup_interval(since)).await;
+            if self.ask(within).await.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Runs one probe. The error is a message for users.
+    async fn ask(&self, within: Duration) -> Result<(), String> {
+        let Ok(_turn) = self.permits.acquire().await else {
+            return Err("the daemon is shutting down".to_owned());
+        };
+        let late = || format!("timed out after {within:?}");
+        let answer = self
+            .executors
+            .check_within(self.key, within, || self.answers());
+        answer.await.ok_or_else(late)?
+    }
+
+    async fn answers(&self) -> Result<(), String> {
+        let ProbeTarget {
+            port,
+            path,
+            command,
+            ..
+        } = &self.target;
+        if !command.is_empty() {
+            return self
+                .executors
+                .run_command(self.key, command)
+                .await
+                .map_err(|error| error.to_string());
+        }
+        let at = port
+            .address(&self.executors, self.key)
+            .await
+            .map_err(|error| error.to_string())?;
+        let stream = port.connect(at, None).await;
+        let stream = stream.map_err(|error| format!("{at}: {error}"))?;
+        if path.is_empty() {
+            return Ok(());
+        }
+        match http_get::get(stream, path, MAX_RESPONSE).await {
+            Some((status, _)) if status.is_success() || status.is_redirection() => Ok(()),
+            Some((status, _)) => Err(format!("GET {path} returned {status}")),
+            None => Err(format!("GET {path} got no valid response")),
+        }
+    }
+}

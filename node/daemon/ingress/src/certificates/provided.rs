@@ -1,0 +1,103 @@
+//! The certificates of TLS secrets. Each is served only for the hosts that its project publishes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_peer::secrets::SecretId;
+use starling_services::RouteTable;
+use starling_wire::route::Route;
+use tokio::time::{Instant, sleep};
+
+use super::Certificates;
+use crate::LocalNode;
+use crate::certificate::Certificate;
+
+/// Interval between checks of the routes.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between requests to the holders while the routes do not change.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug)]
+pub(super) struct Provided {
+    pub(super) certificate: Arc<Certificate>,
+    /// The routes of the secret's project. The last ones remain while the project has none.
+    pub(super) routes: Vec<Route>,
+}
+
+impl Provided {
+    pub(super) fn is_for(&self, host: &str) -> bool {
+        self.certificate.is_for(host) && self.routes.iter().any(|route| route.covers_host(host))
+    }
+}
+
+async fn load(
+    local: &LocalNode,
+    before: &BTreeMap<SecretId, Provided>,
+) -> BTreeMap<SecretId, Provided> {
+    let secrets = local.secrets.clone();
+    let secrets = tokio::task::spawn_blocking(move || secrets.certificates()).await;
+    let parsed = secrets.unwrap_or_default().into_iter().filter_map(|secret| {
+        let read = Certificate::read(String::from_utf8_lossy(&secret.pem).into_owned());
+        let warn = |error: &String| tracing::warn!(secret = %secret.id, error, "cannot use a TLS secret");
+        let mut certificate = read.inspect_err(warn).ok()?;
+        certificate.pem.clear();
+        let earlier = before.iter().find(|(id, _)| id.project == secret.id.project);
+        let provided = Provided {
+            certificate: Arc::new(certificate),
+            routes: earlier.map(|(_, it)| it.routes.clone()).unwrap_or_default(),
+        };
+        Some((secret.id, provided))
+    });
+    parsed.collect()
+}
+
+/// Keeps the certificates of TLS secrets current. Never returns.
+pub(crate) async fn follow(certificates: Certificates, local: LocalNode) {
+    let table = RouteTable::new(local.services.clone());
+    let mut all = load(&local, &BTreeMap::new()).await;
+    let (mut jobs, mut loaded, mut due) = (Vec::new(), 0, Instant::now());
+    loop {
+        let current = table.jobs();
+        for (id, provided) in &mut all {
+            let own = current.iter().filter(|job| job.project() == id.project);
+            let routes: Vec<_> = own.flat_map(|job| &job.routes).cloned().collect();
+            if !routes.is_empty() {
+                provided.routes = routes;
+            }
+        }
+        certificates.set_provided(all.values().cloned().collect());
+        let current: Vec<_> = current.iter().map(|job| job.job).collect();
+        if current == jobs && Instant::now() < due {
+            sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        match local.secrets.update_certificates().await {
+            Ok(changes) if changes != loaded => (all, loaded) = (load(&local, &all).await, changes),
+            Ok(_) => sleep(POLL_INTERVAL).await,
+            Err(error) => tracing::debug!(%error, "cannot update the TLS secrets"),
+        }
+        (jobs, due) = (current, Instant::now() + UPDATE_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use starling_wire::Publish;
+
+    use super::*;
+    use crate::certificate::tests::pem;
+
+    #[test]
+    fn a_project_cannot_provide_the_certificate_of_a_foreign_host() {
+        let all = Certificates::default();
+        all.set_provided(vec![Provided {
+            certificate: Certificate::read(pem(&["*.b.c"], 2100)).unwrap().into(),
+            routes: vec![Route::from("own.b.c=80".parse::<Publish>().unwrap())],
+        }]);
+        assert!(all.find("own.b.c").is_some() && all.has_own("own.b.c", 2_000_000_000));
+        assert!(all.find("other.b.c").is_none() && !all.has_own("other.b.c", 2_000_000_000));
+        assert_eq!(all.expiries().len(), 1);
+    }
+}

@@ -1,0 +1,247 @@
+//! The daemon's access to the engine. Commands and reads are queued for the driver, and events are published in a log.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use starling_api::{ApiError, Event, TaskState, WhyView, codes};
+use starling_engine::sizing::SizingInput;
+use starling_engine::trust::Roster;
+use starling_engine::{Command, CommandError, Engine, Reply};
+use starling_gossip::Seed;
+use starling_views::dates::Dates;
+use starling_views::refusal::refused;
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
+
+use crate::history::{History, Record};
+use crate::latency::Latency;
+use crate::traces::Tracer;
+
+/// Capacity of the driver's request queue.
+pub(crate) const REQUESTS: usize = 1_024;
+/// Number of recent events retained in memory for new followers.
+const MAX_RECENT_EVENTS: usize = 2_000;
+/// A follower that lags by more events than this misses some.
+const EVENTS_LAG: usize = 8_192;
+/// Maximum time to wait for the engine's reply.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A closure that reads the engine's state.
+pub(crate) type ReadFn = Box<dyn FnOnce(&Engine) + Send>;
+
+/// A request to the driver.
+pub enum Request {
+    Command(Command, oneshot::Sender<Result<Reply, CommandError>>),
+    Read(ReadFn),
+    /// A measurement, which has no reply.
+    Measured(SizingInput),
+    /// Addresses of a member, from a join token.
+    Discovered(Seed),
+    /// Shuts down the daemon and leaves its tasks running.
+    End,
+}
+
+/// The driver has stopped or did not reply in time.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("the daemon is shutting down or too busy to respond")]
+pub struct Unavailable;
+
+impl From<Unavailable> for ApiError {
+    fn from(error: Unavailable) -> Self {
+        Self::new(codes::UNAVAILABLE, error.to_string())
+    }
+}
+
+/// A handle to the engine. Cheap to clone.
+#[derive(Clone)]
+pub struct Handle {
+    requests: mpsc::Sender<Request>,
+    pub events: EventLog,
+    /// Whether the daemon restarts after shutting down.
+    restarts: Arc<AtomicBool>,
+    task_changes: watch::Sender<()>,
+    roster: watch::Sender<Arc<Roster>>,
+}
+
+impl Handle {
+    pub fn new(events: EventLog) -> (Self, mpsc::Receiver<Request>) {
+        let (requests, receiver) = mpsc::channel(REQUESTS);
+        let handle = Self {
+            requests,
+            events,
+            restarts: Arc::default(),
+            task_changes: watch::Sender::new(()),
+            roster: watch::Sender::default(),
+        };
+        (handle, receiver)
+    }
+
+    /// Sends a command to the engine and waits for the reply.
+    pub async fn command(
+        &self,
+        command: Command,
+    ) -> Result<Result<Reply, CommandError>, Unavailable> {
+        let (sender, receiver) = oneshot::channel();
+        self.ask(Request::Command(command, sender), receiver).await
+    }
+
+    /// Like [`Handle::command`], with a refusal as an API error.
+    pub async fn execute(&self, command: Command) -> Result<Reply, ApiError> {
+        self.command(command).await?.map_err(refused)
+    }
+
+    /// Runs a closure on the engine's state.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Engine) -> T + Send + 'static,
+    ) -> Result<T, Unavailable> {
+        let (sender, receiver) = oneshot::channel();
+        let read = Box::new(move |engine: &Engine| drop(sender.send(read(engine))));
+        self.ask(Request::Read(read), receiver).await
+    }
+
+    /// Passes a measurement to the engine without waiting. It is dropped if the driver's queue is full, which loses
+    /// nothing because counters are cumulative.
+    pub fn measure(&self, input: SizingInput) {
+        let _ = self.requests.try_send(Request::Measured(input));
+    }
+
+    /// Adds a member's addresses to the address book.
+    pub async fn discover(&self, seed: Seed) -> Result<(), Unavailable> {
+        let sent = self
+            .requests
+            .send_timeout(Request::Discovered(seed), REQUEST_TIMEOUT);
+        sent.await.map_err(|_| Unavailable)
+    }
+
+    /// Signals that a task on this node was placed, started, became ready or unready, or is ending, or that a service
+    /// fell asleep or woke up. A later [`Handle::read`] sees the change. There may be thousands a second.
+    pub fn task_changes(&self) -> watch::Receiver<()> {
+        self.task_changes.subscribe()
+    }
+
+    /// The driver's side of [`Handle::task_changes`].
+    pub fn task_change_sender(&self) -> watch::Sender<()> {
+        self.task_changes.clone()
+    }
+
+    /// The members and their rights. A change is published before the reply to the command that caused it.
+    pub fn roster(&self) -> watch::Receiver<Arc<Roster>> {
+        self.roster.subscribe()
+    }
+
+    /// The driver's side of [`Handle::roster`]. It publishes the engine's roster at once, because the default one
+    /// trusts every peer.
+    pub fn roster_sender(&self, engine: &Engine) -> watch::Sender<Arc<Roster>> {
+        self.roster.send_replace(Arc::clone(engine.roster()));
+        self.roster.clone()
+    }
+
+    /// Shuts down the daemon once its state is on disk. Tasks keep running.
+    pub async fn end(&self) {
+        // Sending fails only if the driver has already stopped.
+        let _ = self.requests.send(Request::End).await;
+    }
+
+    /// Like [`Handle::end`], but the daemon then restarts.
+    pub async fn restart(&self) {
+        self.restarts.store(true, Ordering::Relaxed);
+        self.end().await;
+    }
+
+    /// Whether [`Handle::restart`] was called.
+    pub fn restarts(&self) -> bool {
+        self.restarts.load(Ordering::Relaxed)
+    }
+
+    async fn ask<T>(
+        &self,
+        request: Request,
+        answer: oneshot::Receiver<T>,
+    ) -> Result<T, Unavailable> {
+        let exchange = async {
+            self.requests.send(request).await.map_err(|_| Unavailable)?;
+            answer.await.map_err(|_| Unavailable)
+        };
+        tokio::time::timeout(REQUEST_TIMEOUT, exchange)
+            .await
+            .map_err(|_| Unavailable)?
+    }
+}
+
+/// Recent events and a subscription to new ones. Events in memory use the daemon's clock; those on disk use the wall
+/// clock.
+#[derive(Clone)]
+pub struct EventLog {
+    recent: Arc<Mutex<VecDeque<Arc<Event>>>>,
+    live: broadcast::Sender<Arc<Event>>,
+    history: History,
+    /// Time from submission to first placement.
+    pub placements: Arc<Latency>,
+    tracer: Option<Tracer>,
+}
+
+impl EventLog {
+    /// Loads the most recent events from the history, and continues their numbering.
+    pub fn new(history: History, tracer: Option<Tracer>, dates: Dates) -> Self {
+        let (live, _) = broadcast::channel(EVENTS_LAG);
+        let recent = history.last(MAX_RECENT_EVENTS).into_iter().map(|event| {
+            let at_ms = dates.to_millis(event.at_ms);
+            Arc::new(Event { at_ms, ..event })
+        });
+        Self {
+            recent: Arc::new(Mutex::new(recent.collect())),
+            live,
+            history,
+            placements: Arc::default(),
+            tracer,
+        }
+    }
+
+    /// Assigns the next sequence number and publishes the event. The history also stores the task's state and placement
+    /// decision.
+    pub fn push(
+        &self,
+        mut event: Event,
+        dates: Dates,
+        (state, why): (Option<TaskState>, Option<Box<WhyView>>),
+    ) {
+        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        event.seq = recent.back().map_or(1, |last| last.seq + 1);
+        if self.history.is_enabled() || self.tracer.is_some() {
+            let at_ms = dates.of_millis(event.at_ms);
+            let event = Event {
+                at_ms,
+                ..event.clone()
+            };
+            if let Some(tracer) = &self.tracer {
+                tracer.record(&event, state);
+            }
+            self.history.append_record(Record { event, state, why });
+        }
+        let event = Arc::new(event);
+        recent.push_back(Arc::clone(&event));
+        if recent.len() > MAX_RECENT_EVENTS {
+            recent.pop_front();
+        }
+        // Having no followers is not an error.
+        let _ = self.live.send(event);
+    }
+
+    /// The retained events, and a receiver that continues after them without a gap.
+    pub fn follow(&self) -> (Vec<Arc<Event>>, broadcast::Receiver<Arc<Event>>) {
+        let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        (recent.iter().cloned().collect(), self.live.subscribe())
+    }
+
+    /// A receiver of the events from now on.
+    pub fn subscribe(&self) -> broadcast::Receiver<Arc<Event>> {
+        self.live.subscribe()
+    }
+
+    /// The events on disk, including those from earlier runs of the daemon.
+    pub const fn history(&self) -> &History {
+        &self.history
+    }
+}

@@ -1,0 +1,13 @@
+//! This node as the parts of the daemon see it: its engine's handle, clock, identity and events.
+
+#![doc(hidden)]
+// Only the deterministic packages must avoid the clock and unseeded randomness.
+#![allow(clippy::disallowed_methods)]
+
+pub mod clock;
+pub mod handle;
+pub mod history;
+pub mod identity;
+pub mod latency;
+pub mod timeouts;
+pub mod traces;

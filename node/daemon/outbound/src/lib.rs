@@ -1,0 +1,255 @@
+//! HTTP POST requests for webhooks and traces.
+//!
+//! The URL of a webhook is a secret, so errors contain no part of it.
+
+#![doc(hidden)]
+// Only the deterministic packages must avoid the clock and unseeded randomness.
+#![allow(clippy::disallowed_methods)]
+
+mod connect;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests;
+
+use std::io;
+use std::pin::pin;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use data_encoding::BASE64;
+use http_body_util::Full;
+use hyper::client::conn::http1;
+use hyper::header::{
+    AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT,
+};
+use hyper::{Request, StatusCode, Uri};
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use percent_encoding::percent_decode_str;
+use rustls::ClientConfig;
+
+/// The header of a JSON body.
+pub const JSON: (&str, &str) = ("Content-Type", "application/json");
+/// Maximum duration of a request, including the connection setup.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Maximum size of the response head in bytes. The body is not read.
+const MAX_HEAD: usize = 64 << 10;
+
+/// A failed request.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PostError {
+    #[error("the URL is not a valid http:// or https:// URL")]
+    InvalidUrl,
+    #[error("the request is invalid: {0}")]
+    InvalidRequest(#[source] hyper::http::Error),
+    #[error(
+        "no CA certificates found on this node; install `ca-certificates` or set SSL_CERT_FILE"
+    )]
+    NoCertificates(#[source] io::Error),
+    #[error("cannot configure TLS: {0}")]
+    Tls(#[source] rustls::Error),
+    /// The cause is kept as text, with the host name removed.
+    #[error("cannot connect{}: {cause}", if *proxied { " through the proxy" } else { "" })]
+    Connect { proxied: bool, cause: String },
+    #[error("the request failed: {0}")]
+    Http(#[source] hyper::Error),
+    #[error("the server responded with status {0}")]
+    Status(StatusCode),
+    /// The response had a `Retry-After` header.
+    #[error("the server responded with status {0}")]
+    RetryAfter(StatusCode, Duration),
+    #[error("no response within {} s", .0.as_secs())]
+    Timeout(Duration),
+}
+
+impl PostError {
+    /// The delay that the server wants before a retry, or else zero. `None` if the request cannot succeed later.
+    pub fn retry_after(&self) -> Option<Duration> {
+        let is_temporary =
+            |status: &StatusCode| status.is_server_error() || matches!(status.as_u16(), 408 | 429);
+        match self {
+            Self::RetryAfter(status, delay) if is_temporary(status) => Some(*delay),
+            Self::Status(status) if is_temporary(status) => Some(Duration::ZERO),
+            Self::Connect { .. } | Self::Http(_) | Self::Timeout(_) => Some(Duration::ZERO),
+            _ => None,
+        }
+    }
+}
+
+/// Parses `Retry-After`: seconds, which some servers send with a fraction, or a date.
+pub fn parse_retry_after(value: &str, now: SystemTime) -> Option<Duration> {
+    if let Ok(seconds) = value.trim().parse() {
+        return Duration::try_from_secs_f64(seconds).ok();
+    }
+    let date = httpdate::parse_http_date(value).ok()?;
+    Some(date.duration_since(now).unwrap_or_default())
+}
+
+/// Posts `body`, using the system's certificates and the proxy variables of the environment. Redirects are not followed.
+pub async fn post(url: &str, headers: &[(&str, &str)], body: String) -> Result<(), PostError> {
+    let client = Client {
+        proxies: proxies(|name| std::env::var(name).ok()),
+        tls: Box::new(connect::system_tls),
+        timeout: TIMEOUT,
+    };
+    client.post(url, headers, body).await
+}
+
+/// Reads the proxy variables as curl does: lower case takes precedence, and `HTTP_PROXY` is ignored.
+fn proxies(variable: impl Fn(&str) -> Option<String>) -> Matcher {
+    let first = |names: &[&str]| {
+        let mut values = names.iter().filter_map(|name| variable(name));
+        values.find(|value| !value.is_empty()).unwrap_or_default()
+    };
+    let exceptions = first(&["no_proxy", "NO_PROXY"]);
+    // The matcher applies `*` to host names but not to IP addresses.
+    if exceptions.trim() == "*" {
+        return Matcher::builder().build();
+    }
+    Matcher::builder()
+        .http(first(&["http_proxy"]))
+        .https(first(&["https_proxy", "HTTPS_PROXY"]))
+        .all(first(&["all_proxy", "ALL_PROXY"]))
+        .no(exceptions)
+        .build()
+}
+
+struct Client {
+    proxies: Matcher,
+    /// Loads the trusted certificates. Called only for connections that use TLS.
+    tls: Box<dyn Fn() -> Result<ClientConfig, PostError> + Send + Sync>,
+    timeout: Duration,
+}
+
+impl Client {
+    async fn post(
+        self,
+        url: &str,
+        headers: &[(&str, &str)],
+        body: String,
+    ) -> Result<(), PostError> {
+        let target = Target::parse(url).ok_or(PostError::InvalidUrl)?;
+        let proxy = self.proxies.intercept(&target.origin);
+        let request = target.request(proxy.as_ref(), headers, body);
+        let request = request.map_err(PostError::InvalidRequest)?;
+        let exchange = async {
+            let is_secure = is_https(&target.origin)
+                || proxy.as_ref().is_some_and(|proxy| is_https(proxy.uri()));
+            let tls = if is_secure {
+                let loaded = tokio::task::spawn_blocking(self.tls).await;
+                loaded.map_err(|error| PostError::NoCertificates(error.into()))??
+            } else {
+                connect::no_tls()?
+            };
+            send(connect::open(target.origin, proxy, tls).await?, request).await
+        };
+        let result = tokio::time::timeout(self.timeout, exchange).await;
+        result.map_err(|_| PostError::Timeout(self.timeout))?
+    }
+}
+
+async fn send(
+    stream: Box<dyn connect::Stream>,
+    request: Request<Full<Bytes>>,
+) -> Result<(), PostError> {
+    let mut builder = http1::Builder::new();
+    builder.max_buf_size(MAX_HEAD).title_case_headers(true);
+    let (mut sender, connection) = builder.handshake(stream).await.map_err(PostError::Http)?;
+    let mut response = pin!(sender.send_request(request));
+    let response = tokio::select! {
+        response = &mut response => response,
+        // A connection that ends passes its response or error to the request.
+        _ = connection => response.await,
+    };
+    let response = response.map_err(PostError::Http)?;
+    let delay = response.headers().get(RETRY_AFTER);
+    let delay = delay.and_then(|value| parse_retry_after(value.to_str().ok()?, SystemTime::now()));
+    match (response.status(), delay) {
+        (status, _) if status.as_u16() < 400 => Ok(()),
+        (status, Some(delay)) => Err(PostError::RetryAfter(status, delay)),
+        (status, None) => Err(PostError::Status(status)),
+    }
+}
+
+fn is_https(uri: &Uri) -> bool {
+    uri.scheme_str() == Some("https")
+}
+
+/// The parts of a URL.
+struct Target {
+    /// Scheme, host and port. The port is always present, because SOCKS connectors default to 443.
+    origin: Uri,
+    /// The value of the `Host` header.
+    host: String,
+    /// Path and query.
+    path: String,
+    authorization: Option<String>,
+}
+
+impl Target {
+    fn parse(url: &str) -> Option<Self> {
+        let uri: Uri = url.parse().ok()?;
+        let scheme = uri.scheme_str()?;
+        let default_port = match scheme {
+            "http" => 80,
+            "https" => 443,
+            _ => return None,
+        };
+        let authority = uri.authority()?.as_str();
+        let (credentials, host) = match authority.rsplit_once('@') {
+            Some((credentials, host)) => (Some(credentials), host),
+            None => (None, authority),
+        };
+        let name = uri.host().filter(|name| !name.is_empty())?;
+        let port: u16 = match host.strip_prefix(name)? {
+            "" | ":" => default_port,
+            port => port.strip_prefix(':')?.parse().ok()?,
+        };
+        let query = uri.query().map(|query| format!("?{query}"));
+        Some(Self {
+            origin: format!("{scheme}://{name}:{port}").parse().ok()?,
+            host: host.to_owned(),
+            path: format!("{}{}", uri.path(), query.unwrap_or_default()),
+            authorization: credentials.map(basic_auth),
+        })
+    }
+
+    fn request(
+        &self,
+        proxy: Option<&Intercept>,
+        headers: &[(&str, &str)],
+        body: String,
+    ) -> hyper::http::Result<Request<Full<Bytes>>> {
+        // Only a proxy that forwards plain HTTP sees the request. All others carry a tunnel.
+        let forwarder = proxy.filter(|proxy| connect::forwards(proxy, &self.origin));
+        let mut request = match forwarder {
+            Some(_) => Request::post(format!("http://{}{}", self.host, self.path)),
+            None => Request::post(&self.path),
+        };
+        request = request
+            .header(HOST, &self.host)
+            .header(USER_AGENT, concat!("starling/", env!("CARGO_PKG_VERSION")));
+        if let Some(credentials) = forwarder.and_then(Intercept::basic_auth) {
+            request = request.header(PROXY_AUTHORIZATION, credentials);
+        }
+        if let Some(credentials) = &self.authorization {
+            request = request.header(AUTHORIZATION, credentials);
+        }
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let mut request = request.body(Full::from(body))?;
+        let text = HeaderValue::from_static("text/plain; charset=utf-8");
+        request.headers_mut().entry(CONTENT_TYPE).or_insert(text);
+        Ok(request)
+    }
+}
+
+/// The `Authorization` value for `user` or `user:password`, percent-encoded as in a URL.
+fn basic_auth(credentials: &str) -> String {
+    let mut decoded: Vec<u8> = percent_decode_str(credentials).collect();
+    if !credentials.contains(':') {
+        decoded.push(b':');
+    }
+    format!("Basic {}", BASE64.encode(&decoded))
+}

@@ -1,0 +1,25 @@
+//! The reply type of each request about secrets.
+
+use std::collections::BTreeSet;
+
+use starling_engine::ClaimProof;
+use starling_peer::secrets::{Entry, Recipient, SecretCall, SecretId};
+use starling_spec::SecretVersion;
+use starling_types::ids::Digest;
+use starling_types::ids::TaskId;
+
+use crate::Sealed;
+use crate::manage::Use;
+
+starling_peer::calls! {
+    SecretCall:
+    pub(crate) List(project: Option<String>) -> Vec<Entry>;
+    pub(crate) Compare { project: String, name: String, salt: [u8; 32], digest: Digest } -> Vec<SecretVersion>;
+    pub(crate) Offer(entries: Vec<Entry>) -> Vec<Entry>;
+    pub(crate) Fetch(id: SecretId, to: Recipient) -> Sealed;
+    pub(crate) Release(id: SecretId, to: Recipient, proof: Box<ClaimProof>) -> Sealed;
+    pub(crate) Certificates -> Vec<Entry>;
+    pub(crate) Certificate(id: SecretId, to: Recipient) -> Sealed;
+    pub(crate) Uses -> BTreeSet<Use>;
+    pub(crate) Waiting(task: TaskId) -> Option<String>;
+}

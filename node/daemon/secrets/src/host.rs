@@ -1,0 +1,203 @@
+//! Obtains the secrets of the tasks that start on this node.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use starling_api::{ApiError, codes};
+use starling_engine::Engine;
+use starling_exec::Launch;
+use starling_peer::secrets::SecretId;
+use starling_spec::{JobSpec, SecretRef};
+use starling_types::ids::{JobId, NodeId, TaskId};
+use starling_units::Backoff;
+use tokio::time::sleep;
+
+use crate::call;
+use crate::copies::Need;
+use crate::holders::rank;
+use crate::seal::{Value, label};
+use crate::{Key, Sealed, Secrets, lock};
+
+/// Number of admins that are asked for a value. Those after the holders may store it until a repair has finished.
+const MAX_ASKED: usize = 8;
+/// Initial and maximum delay between attempts to obtain a value.
+const RETRY_DELAY: Backoff = Backoff::millis(50, 2_000);
+/// Interval between checks for copies that are no longer needed.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The version that a job's reference names.
+pub(crate) fn id_of(spec: &JobSpec, secret: &SecretRef) -> Option<SecretId> {
+    Some(SecretId {
+        project: spec.project.clone(),
+        name: secret.name.clone(),
+        version: secret.version?,
+    })
+}
+
+/// The jobs whose tasks are obtaining values. The tasks of a job take turns, so that a holder is asked once.
+#[derive(Default)]
+pub(crate) struct Waits(Mutex<BTreeMap<JobId, Arc<Wait>>>);
+
+#[derive(Default)]
+struct Wait {
+    turn: tokio::sync::Mutex<()>,
+    reason: Mutex<Option<String>>,
+}
+
+impl Waits {
+    fn join(&self, job: JobId) -> Arc<Wait> {
+        let mut jobs = lock(&self.0);
+        jobs.retain(|_, wait| Arc::strong_count(wait) > 1);
+        Arc::clone(jobs.entry(job).or_default())
+    }
+
+    pub(crate) fn reason(&self, task: TaskId) -> Option<String> {
+        let jobs = lock(&self.0);
+        let wait = jobs.get(&task.job).filter(|it| Arc::strong_count(it) > 1)?;
+        lock(&wait.reason).clone()
+    }
+}
+
+impl Secrets {
+    /// Writes a task's secrets to tmpfs and adds them to its launch. Waits until a holder provides them, and may be
+    /// cancelled. The error is a message for users.
+    pub async fn stage(&self, launch: &mut Launch, spec: &JobSpec) -> Result<(), String> {
+        let wait = self.0.waits.join(launch.task.job);
+        let turn = wait.turn.lock().await;
+        let mut values = Vec::new();
+        for secret in &spec.secrets {
+            let id = id_of(spec, secret);
+            let id = id.ok_or("a secret of the job has no version; submit the job again")?;
+            let value = self.await_value(launch.task, &id, &wait).await;
+            *lock(&wait.reason) = None;
+            values.push((secret, value.map_err(|error| error.to_string())?));
+        }
+        drop(turn);
+        let given = self.0.tmpfs.give(launch, &values);
+        given.map_err(|error| error.to_string())
+    }
+
+    /// Deletes the clear values of an allocation, if it has any.
+    pub fn unstage(&self, key: Key) {
+        self.0.tmpfs.remove(key);
+    }
+
+    /// Deletes the clear values of all allocations, when the node leaves the cluster.
+    pub fn unstage_all(&self) {
+        self.0.tmpfs.clear();
+    }
+
+    /// Notes that a task was stopped on request. Its job's copies are deleted with the job's last task here.
+    pub fn note_stop(&self, task: TaskId) {
+        self.0.copies.note_stop(task.job);
+    }
+
+    /// Describes the secret that a starting task waits for on its host, if any.
+    pub async fn waits_for(&self, host: NodeId, task: TaskId) -> Option<String> {
+        self.ask(host, &call::Waiting(task)).await.ok()?
+    }
+
+    async fn await_value(
+        &self,
+        task: TaskId,
+        id: &SecretId,
+        wait: &Wait,
+    ) -> Result<Value, ApiError> {
+        let wanted = id.clone();
+        let copy = self.blocking(move |shared| Ok(shared.copies.value(task.job, &wanted)));
+        if let Some(value) = copy.await? {
+            return Ok(value);
+        }
+        let mut delay = RETRY_DELAY.first;
+        let sealed = loop {
+            let error = match self.request(task, id).await {
+                Ok(sealed) => break sealed,
+                Err(error) if is_final(&error) => return Err(error),
+                Err(error) => error,
+            };
+            let reason = format!("the secret {id}: {}", error.message);
+            if delay < RETRY_DELAY.max && delay * 2 >= RETRY_DELAY.max {
+                tracing::warn!(%task, "a task waits for {reason}");
+            }
+            *lock(&wait.reason) = Some(reason);
+            sleep(delay).await;
+            delay = RETRY_DELAY.after(delay);
+        };
+        let id = id.clone();
+        self.blocking(move |shared| {
+            let value = shared.node.key.open(&label(&id), &sealed)?;
+            shared.copies.store(task.job, &id, &sealed)?;
+            Ok(value)
+        })
+        .await
+    }
+
+    /// Asks the admins for a value in turn.
+    async fn request(&self, task: TaskId, id: &SecretId) -> Result<Sealed, ApiError> {
+        let proof = self.0.node.handle.read(move |it| it.claim_proof(task.job));
+        let proof = proof.await?.ok_or_else(|| {
+            ApiError::new(
+                codes::UNAVAILABLE,
+                "the node has no proof of the task's placement yet",
+            )
+        })?;
+        let call = call::Release(id.clone(), self.0.node.key.public(), Box::new(proof));
+        let mut admins = rank(&id.project, &id.name, &self.admins().await?);
+        admins.truncate(MAX_ASKED);
+        if self.0.catalog.entry(id).is_some() && !admins.contains(&self.0.node.me) {
+            admins.push(self.0.node.me);
+        }
+        let text = "no admin node that stores it is reachable";
+        let mut failure = ApiError::new(codes::UNAVAILABLE, text);
+        for admin in admins {
+            match self.ask(admin, &call).await {
+                Ok(sealed) => return Ok(sealed),
+                // Another holder may not know of the removal yet.
+                Err(error) if error.code == codes::GONE => return Err(error),
+                Err(error) if [codes::NOT_FOUND, codes::UNAVAILABLE].contains(&&*error.code) => {}
+                Err(error) if !is_final(&failure) => failure = error,
+                Err(_) => {}
+            }
+        }
+        Err(failure)
+    }
+
+    pub(crate) async fn expire_copies(&self) {
+        loop {
+            sleep(EXPIRY_INTERVAL).await;
+            let (jobs, now) = (self.0.copies.jobs(), Instant::now());
+            if jobs.is_empty() {
+                continue;
+            }
+            let Ok(needs) = self.0.node.handle.read(|it| needs(it, jobs)).await else {
+                continue;
+            };
+            let expired = self.blocking(move |shared| {
+                for (job, need) in needs {
+                    shared.copies.expire(job, need, now);
+                }
+                Ok(())
+            });
+            // Fails only when the Tokio runtime shuts down.
+            let _ = expired.await;
+        }
+    }
+}
+
+/// Whether a retry cannot succeed.
+fn is_final(error: &ApiError) -> bool {
+    [codes::GONE, codes::FORBIDDEN].contains(&&*error.code)
+}
+
+fn needs(engine: &Engine, jobs: Vec<JobId>) -> BTreeMap<JobId, Need> {
+    let need = |job| match engine.job(job).is_some_and(|job| job.state.is_over()) {
+        true => (job, Need::Finished),
+        false => (job, Need::Unknown),
+    };
+    let mut needs: BTreeMap<_, _> = jobs.into_iter().map(need).collect();
+    for hosted in engine.hosted() {
+        needs.entry(hosted.job).and_modify(|it| *it = Need::Hosted);
+    }
+    needs
+}

@@ -1,0 +1,533 @@
+//! The service tasks on this node: which are ready, and how to connect to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::future::join_all;
+use starling_engine::{Engine, JobState};
+use starling_exec::{Executors, shared_networks};
+use starling_peer::caller::Caller;
+use starling_wire::{Epoch, JobId, JobSpec, TaskId, Transport};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::directory::Directory;
+use crate::endpoint::{Endpoint, EndpointSet, Metering, ServiceQuery, Sleeper};
+use crate::routes::{self, CLOSED_PORT};
+use crate::seen_ports::SeenPorts;
+use crate::task_port::{self, Port};
+
+/// The shortest and the longest interval between checks for ready tasks. A change of a task causes an early check.
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(100));
+/// The shortest and the longest interval between two scans for the ports at which a container listens.
+const SCAN_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// Maximum time for the container runtime to report a container's addresses.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The port of a service address that leads to a process's dynamic port.
+const DYNAMIC_SERVICE_PORT: u16 = 80;
+
+type Key = (TaskId, Epoch);
+/// A transport protocol and port number.
+type PortId = (Transport, u16);
+
+/// A snapshot of this node's service tasks.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Ready {
+    pub(crate) report: EndpointSet,
+    /// How to reach each port of each task.
+    routes: BTreeMap<Key, BTreeMap<PortId, Port>>,
+}
+
+/// The ports at which a container was found to listen.
+struct Scan {
+    /// When the container was first seen, or became ready. It opens most of its ports soon after.
+    since: Instant,
+    due: Instant,
+    was_ready: bool,
+    found: BTreeSet<PortId>,
+}
+
+impl Scan {
+    const fn new(now: Instant, was_ready: bool) -> Self {
+        Self {
+            since: now,
+            due: now,
+            was_ready,
+            found: BTreeSet::new(),
+        }
+    }
+
+    fn record(&mut self, now: Instant, found: BTreeSet<PortId>) {
+        let (shortest, longest) = SCAN_INTERVAL;
+        let longest = if found.is_empty() {
+            2 * shortest
+        } else {
+            longest
+        };
+        self.due = now + ((now - self.since) / 30).clamp(shortest, longest);
+        self.found = found;
+    }
+}
+
+/// The ready tasks of this node. They are polled only while there are subscribers.
+#[derive(Clone)]
+pub(crate) struct LocalEndpoints {
+    /// `None` while there are no subscribers.
+    ready: watch::Sender<Option<Arc<Ready>>>,
+    /// Signals a new subscriber.
+    asked: Arc<Notify>,
+    executors: Executors,
+    /// The cached address of each port.
+    addresses: Arc<Mutex<BTreeMap<(Key, PortId), SocketAddr>>>,
+    /// The addresses of containers in all their networks, fetched on demand.
+    own_addresses: Arc<Mutex<BTreeMap<Key, Vec<IpAddr>>>>,
+}
+
+impl LocalEndpoints {
+    pub(crate) fn new(executors: Executors) -> Self {
+        Self {
+            ready: watch::Sender::new(None),
+            asked: Arc::default(),
+            executors,
+            addresses: Arc::default(),
+            own_addresses: Arc::default(),
+        }
+    }
+
+    /// Subscribes to the snapshots. The initial value is `None` if there was no subscriber before.
+    pub(crate) fn listen(&self) -> watch::Receiver<Option<Arc<Ready>>> {
+        let receiver = self.ready.subscribe();
+        self.asked.notify_one();
+        receiver
+    }
+
+    /// The current snapshot, if there are subscribers.
+    pub(crate) fn ready(&self) -> Option<Arc<Ready>> {
+        self.ready.borrow().clone()
+    }
+
+    /// Polls the engine for ready tasks while there are subscribers. Never returns.
+    pub(crate) async fn watch(self, directory: Directory) {
+        let (engine, mut seen) = (directory.engine(), SeenPorts::default());
+        let (mut ports, mut changes) = (BTreeMap::new(), engine.task_changes());
+        loop {
+            if self.ready.receiver_count() == 0 {
+                self.ready.send_replace(None);
+                ports.clear();
+                self.asked.notified().await;
+                continue;
+            }
+            let read = |engine: &Engine| (read_tasks(engine), read_owned(engine));
+            if let Ok((running, mut owned)) = engine.read(read).await {
+                let containers = owned
+                    .sleepers
+                    .iter()
+                    .filter(|it| !it.endpoint.networks.is_empty());
+                let jobs: BTreeSet<JobId> = containers.map(Sleeper::job).collect();
+                let mut tasks = Vec::new();
+                if !jobs.is_empty() {
+                    directory.follow();
+                    tasks = directory.endpoints(|task| jobs.contains(&task.task.job));
+                }
+                seen.complete(&mut owned.sleepers, &tasks);
+                let ready = self.complete(running, owned, &mut ports).await;
+                self.forget_addresses(&ready);
+                directory.confirm(directory.me(), &ready.report);
+                self.ready.send_if_modified(|known| {
+                    let is_new = known.as_deref() != Some(&ready);
+                    if is_new {
+                        *known = Some(Arc::new(ready));
+                    }
+                    is_new
+                });
+            }
+            let (shortest, longest) = POLL_INTERVAL;
+            let _ = tokio::join!(timeout(longest, changes.changed()), sleep(shortest));
+        }
+    }
+
+    /// Builds a snapshot from the engine's tasks and the ports on which containers listen.
+    async fn complete(
+        &self,
+        running: Vec<Running>,
+        owned: EndpointSet,
+        ports: &mut BTreeMap<Key, Scan>,
+    ) -> Ready {
+        let now = Instant::now();
+        let (mut endpoints, mut unready, mut routes) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let there: BTreeSet<Key> = running.iter().map(|task| task.endpoint.key()).collect();
+        ports.retain(|key, _| there.contains(key));
+        for Running {
+            mut endpoint,
+            mut port_routes,
+            proxied_ports,
+            runs,
+            is_ready,
+        } in running
+        {
+            let key = endpoint.key();
+            for (inside, at) in &mut endpoint.led {
+                if at.port() == 0 && *inside != CLOSED_PORT {
+                    let port = |port| self.executors.dynamic_port(key, port, Transport::Tcp);
+                    at.set_port(port(*inside).or_else(|| port(0)).unwrap_or(0));
+                }
+            }
+            let scan = ports.entry(key).or_insert_with(|| Scan::new(now, is_ready));
+            if is_ready && !scan.was_ready {
+                *scan = Scan::new(now, true);
+            }
+            scan.was_ready = is_ready;
+            if let Some(proxied) = proxied_ports.filter(|_| runs) {
+                if scan.due <= now {
+                    scan.record(now, self.ports_of(key).await);
+                }
+                for port_id in &scan.found {
+                    let proxy_protocol =
+                        port_id.0 == Transport::Tcp && proxied.contains(&port_id.1);
+                    let channel = || Port::inside(port_id.1, proxy_protocol);
+                    port_routes.entry(*port_id).or_insert_with(channel);
+                }
+            }
+            port_routes.retain(|port_id, _| is_ready || (runs && scan.found.contains(port_id)));
+            endpoint.set_ports(port_routes.keys().copied());
+            if is_ready && !port_routes.is_empty() {
+                endpoints.push(endpoint);
+            } else if !endpoint.networks.is_empty() {
+                unready.push(endpoint);
+            }
+            routes.insert(key, port_routes);
+        }
+        let (report, is_all) = EndpointSet {
+            endpoints,
+            unready,
+            ..owned
+        }
+        .bounded();
+        if !is_all {
+            tracing::debug!("too many ready tasks on this node; the endpoint report is truncated");
+        }
+        Ready { report, routes }
+    }
+
+    /// The ports of a container that others can reach.
+    async fn ports_of(&self, key: Key) -> BTreeSet<PortId> {
+        let tcp = self.executors.ports_of(key).await.into_iter();
+        let udp = self.executors.udp_ports_of(key).await.into_iter();
+        let tcp = tcp.map(|port| (Transport::Tcp, port));
+        tcp.chain(udp.map(|port| (Transport::Udp, port))).collect()
+    }
+
+    fn forget_addresses(&self, ready: &Ready) {
+        let mut addresses = self.addresses();
+        addresses.retain(|(key, _), _| ready.routes.contains_key(key));
+        let mut own = self.own_addresses();
+        own.retain(|key, _| ready.routes.contains_key(key));
+    }
+
+    fn own_addresses(&self) -> MutexGuard<'_, BTreeMap<Key, Vec<IpAddr>>> {
+        self.own_addresses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether `client` is the address of one of a service's containers on this node, and the name has no port map.
+    pub(crate) async fn is_task_of(&self, query: &ServiceQuery, client: IpAddr) -> bool {
+        let Some(ready) = self.ready() else {
+            return false;
+        };
+        let all = ready.report.endpoints.iter().chain(&ready.report.unready);
+        let containers = all.filter(|endpoint| !endpoint.networks.is_empty());
+        let is_wanted = |key: Key| {
+            let mut containers = containers.clone();
+            containers.any(|endpoint| {
+                endpoint.key() == key && query.matches(endpoint) && !query.has_port_map(endpoint)
+            })
+        };
+        let identify = || {
+            let known = self.own_addresses();
+            let mut known = known.iter();
+            known.find_map(|(key, addresses)| addresses.contains(&client).then_some(*key))
+        };
+        let keys = || containers.clone().map(Endpoint::key);
+        if identify().is_none() && keys().any(is_wanted) {
+            let unknown = keys().filter(|key| !self.own_addresses().contains_key(key));
+            let inspect = unknown.map(async |key| {
+                let addresses = self.executors.containers().addresses_of(key).await;
+                if !addresses.is_empty() {
+                    self.own_addresses().insert(key, addresses);
+                }
+            });
+            let inspect = join_all(inspect.collect::<Vec<_>>());
+            // The container runtime does not respond for a container while it starts it.
+            let _ = timeout(INSPECT_TIMEOUT, inspect).await;
+        }
+        identify().is_some_and(is_wanted)
+    }
+
+    /// Connects to a TCP port of a ready task. The error is a message for users.
+    pub(crate) async fn connect(
+        &self,
+        key: Key,
+        port: u16,
+        caller: Option<Caller>,
+    ) -> Result<TcpStream, String> {
+        let port_id = (Transport::Tcp, port);
+        let (channel, at) = self.find(key, port_id).await?;
+        let connected = channel.connect(at, caller).await;
+        self.note(key, port_id, at, connected.is_ok());
+        connected.map_err(|error| format!("{at}: {error}"))
+    }
+
+    /// Opens a socket connected to a UDP port of a ready task. The error is a message for users.
+    pub(crate) async fn exchange(&self, key: Key, port: u16) -> Result<UdpSocket, String> {
+        let port_id = (Transport::Udp, port);
+        let (_, at) = self.find(key, port_id).await?;
+        let open = async {
+            let any: SocketAddr = match at {
+                SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+                SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+            };
+            let socket = UdpSocket::bind(any).await?;
+            socket.connect(at).await?;
+            Ok::<_, io::Error>(socket)
+        };
+        let opened = open.await;
+        self.note(key, port_id, at, opened.is_ok());
+        opened.map_err(|error| format!("{at}: {error}"))
+    }
+
+    fn addresses(&self) -> MutexGuard<'_, BTreeMap<(Key, PortId), SocketAddr>> {
+        self.addresses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Resolves a port of a ready task to its address.
+    async fn find(&self, key: Key, port_id: PortId) -> Result<(Port, SocketAddr), String> {
+        let channel = {
+            let mut ready = self.listen();
+            let ready = ready.wait_for(Option::is_some).await;
+            let ready = ready.map_err(|_| "the daemon is shutting down".to_owned())?;
+            let routes = ready.as_ref().and_then(|ready| ready.routes.get(&key));
+            let routes =
+                routes.ok_or_else(|| format!("task {} is not ready on its node", key.0))?;
+            let channel = routes.get(&port_id).copied();
+            channel.ok_or_else(|| format!("task {} has no port {}", key.0, port_id.1))?
+        };
+        let known = self.addresses().get(&(key, port_id)).copied();
+        let at = match known {
+            Some(at) => at,
+            None => channel
+                .address(&self.executors, key)
+                .await
+                .map_err(|error| error.to_string())?,
+        };
+        Ok((channel, at))
+    }
+
+    /// Caches a port's address after a success, and evicts it after a failure.
+    fn note(&self, key: Key, port_id: PortId, at: SocketAddr, is_there: bool) {
+        let mut addresses = self.addresses();
+        match is_there {
+            true => addresses.insert((key, port_id), at),
+            false => addresses.remove(&(key, port_id)),
+        };
+    }
+}
+
+/// A ready task, or a container that has not exited.
+struct Running {
+    /// Its ports are not yet filled in.
+    endpoint: Endpoint,
+    port_routes: BTreeMap<PortId, Port>,
+    /// The ports that expect the PROXY protocol. `Some` only if the task has its own network, where it may listen on
+    /// more ports.
+    proxied_ports: Option<Vec<u16>>,
+    /// False before it has started, and while it stops.
+    runs: bool,
+    is_ready: bool,
+}
+
+/// Whether clients may look the job's tasks up.
+pub(crate) fn is_named(spec: &JobSpec) -> bool {
+    !spec.name.is_empty() || spec.container.is_some() || spec.is_published()
+}
+
+/// The named tasks on this node.
+fn read_tasks(engine: &Engine) -> Vec<Running> {
+    let specs: BTreeMap<JobId, &JobSpec> = engine
+        .hosted()
+        .filter_map(|hosted| Some((hosted.job, hosted.spec?)))
+        .filter(|(_, spec)| is_named(spec))
+        .collect();
+    let open = engine.held().filter(|held| held.ended.is_none());
+    let running = open.filter_map(|held| {
+        let spec = specs.get(&held.task.job)?;
+        let container = spec.container.as_deref();
+        let runtime = container.map(|container| &container.runtime);
+        let endpoint = endpoint_of(spec, (held.task, held.epoch), held.reserves.cpu);
+        if !held.ready && endpoint.networks.is_empty() {
+            return None;
+        }
+        let routes = declared_ports(spec).map(|(transport, port)| {
+            let route = Port::of(spec, port, transport);
+            ((transport, service_port(spec, port)), route)
+        });
+        Some(Running {
+            endpoint,
+            port_routes: routes.collect(),
+            proxied_ports: runtime
+                .filter(|runtime| !runtime.host_network)
+                .map(|_| spec.proxy_protocol.clone()),
+            runs: held.runs && !engine.is_stopping(held.task),
+            is_ready: held.ready,
+        })
+    });
+    running.collect()
+}
+
+/// The part of the report that concerns the jobs that this node owns.
+fn read_owned(engine: &Engine) -> EndpointSet {
+    let jobs = engine.jobs().filter(|job| job.state == JobState::Active);
+    let jobs =
+        jobs.filter(|job| job.spec.sizing.sleep_after_ms.is_some() && !job.is_scaled_to_zero());
+    let sleepers = jobs.map(|job| {
+        let mut endpoint = endpoint_of(&job.spec, (job.task_id(0), 0), 0);
+        let ports = declared_ports(&job.spec);
+        let ports = ports.map(|(transport, port)| (transport, service_port(&job.spec, port)));
+        endpoint.set_ports(ports);
+        Sleeper {
+            endpoint,
+            count: job.tasks.len().try_into().unwrap_or(u32::MAX),
+            is_asleep: job.is_asleep(),
+        }
+    });
+    EndpointSet {
+        endpoints: Vec::new(),
+        unready: Vec::new(),
+        leaving: engine.leaving().collect(),
+        sleepers: sleepers.collect(),
+        routes: routes::read(engine),
+        jobs: crate::workers::read(engine),
+    }
+}
+
+/// The endpoint of a placement that reserves `cpu`, without its ports.
+pub(crate) fn endpoint_of(spec: &JobSpec, (task, epoch): Key, cpu: u32) -> Endpoint {
+    let runtime = spec.container.as_ref().map(|container| &container.runtime);
+    Endpoint {
+        task,
+        epoch,
+        project: spec.project.clone(),
+        name: spec.name.clone(),
+        ports: Vec::new(),
+        udp: Vec::new(),
+        networks: runtime.map(shared_networks).unwrap_or_default(),
+        publish: routes::endpoint_names(spec),
+        led: external_addresses(spec),
+        metering: Metering::of(spec, cpu),
+        is_shareable: spec.proxy_protocol.is_empty(),
+    }
+}
+
+/// The number by which other nodes and clients know a declared port. A dynamic port differs from task to task, so it
+/// gets the first number from [`DYNAMIC_SERVICE_PORT`] that the job does not use.
+pub(crate) fn service_port(spec: &JobSpec, port: u16) -> u16 {
+    let is_free = |number: &u16| declared_ports(spec).all(|(_, own)| own != *number);
+    match port {
+        0 => (DYNAMIC_SERVICE_PORT..=u16::MAX).find(is_free).unwrap_or(0),
+        port => port,
+    }
+}
+
+/// The addresses at which other machines reach a job's published ports.
+fn external_addresses(spec: &JobSpec) -> Vec<(u16, SocketAddr)> {
+    let mut ports: Vec<u16> = spec.published().map(|name| name.port).collect();
+    ports.sort_unstable();
+    ports.dedup();
+    let led = ports.into_iter();
+    led.filter_map(|port| {
+        Some((
+            service_port(spec, port),
+            task_port::from_outside(spec, port)?,
+        ))
+    })
+    .chain(routes::closed_address(spec))
+    .collect()
+}
+
+/// The ports that a job's spec declares. 0 is the dynamic port of a process.
+fn declared_ports(spec: &JobSpec) -> impl Iterator<Item = PortId> {
+    let led = spec.ports().iter();
+    let led = led.map(|port| (port.transport, port.inside));
+    let ready = spec.ready.iter().map(|ready| ready.port);
+    let health = spec.health.iter().map(|health| health.port);
+    let published = spec.published().map(|published| published.port);
+    let exposed = spec.expose.iter().copied();
+    let proxied = spec.proxy_protocol.iter().copied();
+    let declared = exposed.chain(ready).chain(health).chain(published);
+    let declared = declared.chain(proxied).map(|port| (Transport::Tcp, port));
+    let is_dynamic = spec.has_dynamic_port();
+    let mapped = spec.container.iter().flat_map(|it| it.runtime.port_maps());
+    led.chain(declared)
+        .chain(mapped.map(|map| (map.transport, map.task_port)))
+        .filter(move |port_id| port_id.1 != 0 || is_dynamic)
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_wire::{Container, Readiness};
+
+    use super::*;
+
+    #[test]
+    fn a_dynamic_port_has_the_same_number_for_all_tasks() {
+        for (expose, expected) in [(vec![0], 80), (vec![80, 0], 81)] {
+            let spec = JobSpec {
+                expose,
+                publish: vec!["a.b".parse().unwrap(), "c.d=9".parse().unwrap()],
+                ..JobSpec::default()
+            };
+            let key = super::super::endpoint::tests::endpoint(0).key();
+            let names = endpoint_of(&spec, key, 0).publish;
+            assert_eq!((names[0].port, names[1].port), (expected, 9));
+            assert!(declared_ports(&spec).any(|(_, port)| port == 0));
+        }
+    }
+
+    #[test]
+    fn the_target_of_a_port_map_need_not_be_detected() {
+        let mut container = Container::default();
+        let aliases = vec!["web:80=50051".to_owned()];
+        container.runtime.networks.insert("shop".into(), aliases);
+        container.runtime = container.runtime.with_split_aliases();
+        let spec = JobSpec {
+            container: Some(Box::new(container)),
+            ..JobSpec::default()
+        };
+        assert!(declared_ports(&spec).eq([(Transport::Tcp, 50051)]));
+    }
+
+    #[test]
+    fn declared_ports_include_mapped_and_checked_ones() {
+        let spec = JobSpec {
+            container: Some(Box::new(Container {
+                ports: vec!["8080:80".parse().unwrap(), "53:53/udp".parse().unwrap()],
+                ..Container::default()
+            })),
+            ready: Some(Box::new(Readiness {
+                port: 81,
+                ..Readiness::default()
+            })),
+            ..JobSpec::default()
+        };
+        let declared = [(Transport::Tcp, 80), (Transport::Udp, 53)];
+        let declared = declared.into_iter().chain([(Transport::Tcp, 81)]);
+        assert!(declared_ports(&spec).eq(declared));
+        assert_eq!(declared_ports(&JobSpec::default()).count(), 0);
+    }
+}

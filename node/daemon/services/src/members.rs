@@ -1,0 +1,126 @@
+//! Subscriptions to the endpoints of other members. Each is a long-lived call. A member's endpoints are discarded when
+//! the call ends or the member is marked dead.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use starling_api::{ApiError, codes};
+use starling_engine::Engine;
+use starling_gossip::MemberState;
+use starling_peer::PeerRequest;
+use starling_wire::NodeId;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::directory::Directory;
+use crate::endpoint::EndpointSet;
+use crate::reports::{keep_awake, report_traffic};
+
+starling_peer::calls! { PeerRequest: pub Endpoints -> starling_api::ItemStream<EndpointSet>; }
+
+/// Interval between checks of the member list.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Delay before an ended subscription is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The retry delay for a member that runs a version without service discovery.
+const OLD_VERSION_RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// Subscribes to all live members and reports traffic, once `enabled` becomes true.
+pub(crate) async fn follow(directory: Directory, mut enabled: watch::Receiver<bool>) {
+    if enabled.wait_for(|enabled| *enabled).await.is_err() {
+        return;
+    }
+    // The local endpoints are needed too.
+    let _local = directory.local().listen();
+    tokio::join!(
+        follow_members(&directory),
+        follow_roles(&directory),
+        report_traffic(&directory),
+        keep_awake(&directory)
+    );
+}
+
+async fn follow_members(directory: &Directory) {
+    let mut subscriptions: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
+    loop {
+        if let Ok((there, other_sites)) = directory.engine().read(others).await {
+            subscriptions.retain(|node, _| there.contains(node));
+            directory.set_members(&there, other_sites);
+            for node in there {
+                subscriptions.entry(node).or_insert_with(|| {
+                    AbortOnDropHandle::new(tokio::spawn(subscribe(directory.clone(), node)))
+                });
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Has the members' reports checked again when their roles change.
+async fn follow_roles(directory: &Directory) {
+    let mut rosters = directory.engine().roster();
+    while rosters.changed().await.is_ok() {
+        let roster = rosters.borrow_and_update().clone();
+        let confirmed = directory.confirmed();
+        confirmed.send_modify(|confirmed| confirmed.update(&roster));
+    }
+}
+
+/// The other live members, and those among them that are at other sites.
+fn others(engine: &Engine) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
+    let me = engine.gossip().me();
+    let members = engine.gossip().members();
+    let others = members.filter(|member| {
+        member.node != me && matches!(member.state, MemberState::Alive | MemberState::Suspect)
+    });
+    let others: BTreeSet<_> = others.map(|member| member.node).collect();
+    let remote = others.iter().filter(|node| engine.gossip().is_remote(node));
+    let remote = remote.copied().collect();
+    (others, remote)
+}
+
+/// Subscribes to a member, and retries until aborted.
+async fn subscribe(directory: Directory, node: NodeId) {
+    loop {
+        let problem = listen(&directory, node).await;
+        directory.set_endpoints_of(node, None);
+        tracing::debug!(node = %node.short(), ?problem, "the endpoint subscription to a member ended");
+        let is_older = problem.is_some_and(|problem| problem.code == codes::BAD_REQUEST);
+        sleep(if is_older {
+            OLD_VERSION_RETRY_DELAY
+        } else {
+            RETRY_DELAY
+        })
+        .await;
+    }
+}
+
+/// Records a member's reports until the stream ends. Returns the error, if any.
+async fn listen(directory: &Directory, node: NodeId) -> Option<ApiError> {
+    let mut reports = match starling_peer::subscribe(directory.net(), node, &Endpoints).await {
+        Ok(stream) => stream,
+        Err(error) => return Some(error),
+    };
+
+    let (mut confirmed, mut last) = (directory.confirmed().subscribe(), None);
+    loop {
+        tokio::select! {
+            report = reports.next() => match report? {
+                Ok(report) => directory.confirm(node, last.insert(report.bounded().0)),
+                Err(error) => return Some(error),
+            },
+            _ = confirmed.changed(), if last.is_some() => {}
+        }
+        let is_admin = directory.engine().roster().borrow().is_admin(&node);
+        let counted = last.clone().map(|report| {
+            let confirmed = confirmed.borrow_and_update();
+            match is_admin {
+                true => report,
+                false => confirmed.filter(node, report),
+            }
+        });
+        directory.set_endpoints_of(node, counted);
+    }
+}

@@ -1,0 +1,148 @@
+//! The TCP proxy, which forwards connections to ready tasks.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::net::sockopt;
+use starling_peer::caller::Caller;
+use tokio::io::copy_bidirectional_with_sizes;
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+
+use crate::connection::{Channel, Connection, Key, Stream};
+use crate::directory::{BUFFER_SIZE, Directory};
+use crate::endpoint::ServiceQuery;
+use crate::handover::{Handover, Listener};
+use crate::meters::Purpose;
+use crate::proxies::Subnet;
+use crate::splice::{self, Relayed};
+use crate::wait::Wait;
+
+/// Maximum time that a connection waits for a ready task.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay between two attempts to accept.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Idle time before TCP keepalive probes start.
+const KEEPALIVE_DELAY: Duration = Duration::from_mins(1);
+
+/// A proxy for one port of a service.
+pub(crate) struct Proxy {
+    pub(crate) directory: Directory,
+    pub(crate) handover: Handover,
+    pub(crate) query: ServiceQuery,
+    /// The subnet from which clients may connect.
+    pub(crate) subnet: Subnet,
+    /// The task's port. 0 selects its first port.
+    pub(crate) port: u16,
+}
+
+impl Proxy {
+    /// Accepts connections until the future is dropped or the daemon reloads. Open connections are not affected by a drop.
+    pub(crate) fn serve(self, listener: Listener) -> io::Result<impl Future<Output = ()>> {
+        let (proxy, socket) = (Arc::new(self), listener.tcp()?);
+        Ok(async move {
+            let _registered = listener;
+            let reloading = proxy.handover.reloading();
+            while let Some(accepted) = reloading.run_until_cancelled(socket.accept()).await {
+                let Ok((caller, from)) = accepted else {
+                    // File descriptors are exhausted, or the client has disconnected.
+                    sleep(RETRY_DELAY).await;
+                    continue;
+                };
+                if !proxy.subnet.contains(from.ip()) {
+                    continue;
+                }
+                let Some(permit) = proxy.directory.outbound().acquire() else {
+                    continue;
+                };
+                let connection = Arc::clone(&proxy);
+                proxy.handover.spawn(async move {
+                    let _permit = permit;
+                    connection.forward(caller, from).await;
+                });
+            }
+        })
+    }
+
+    /// Forwards a connection to a task until both sides have closed it.
+    async fn forward(&self, mut caller: TcpStream, from: SocketAddr) {
+        let _ = caller.set_nodelay(true);
+        // A container that is killed does not close its connections.
+        let _ = sockopt::set_socket_keepalive(&caller, true);
+        let _ = sockopt::set_tcp_keepidle(&caller, KEEPALIVE_DELAY);
+        let ends = caller.local_addr().map(|to| Caller { from, to });
+        let (query, port) = (&self.query, self.port);
+        match connect::<Stream>(&self.directory, query, port, ends.ok()).await {
+            Ok(Connection { channel, counted }) => match channel {
+                Stream::Left(task) => {
+                    relay(&self.handover, caller, task, counted.reported_key()).await
+                }
+                Stream::Right(mut task) => {
+                    // The link to the other node does not survive a reload. After an error, both sides see the stream close.
+                    let copy = copy_bidirectional_with_sizes(
+                        &mut caller,
+                        &mut task,
+                        BUFFER_SIZE,
+                        BUFFER_SIZE,
+                    );
+                    let _ = self.handover.reloading().run_until_cancelled(copy).await;
+                }
+            },
+            Err(error) => {
+                tracing::debug!(wanted = %query, port, %error, "cannot connect to a service")
+            }
+        }
+    }
+}
+
+/// Relays between a client and a task of this node. At a reload, the next daemon continues, and counts the connection
+/// for the placement `key`.
+async fn relay(handover: &Handover, mut one: TcpStream, mut other: TcpStream, key: Option<Key>) {
+    let relayed = splice::both_ways(&mut one, &mut other, handover.reloading()).await;
+    if matches!(relayed, Ok(Relayed::Paused))
+        && let Err(error) = handover.keep_relayed(one, other, key)
+    {
+        tracing::debug!(%error, "cannot keep a connection across the reload");
+    }
+}
+
+/// Continues the connections that the previous daemon paused.
+pub(crate) fn resume(handover: &Handover, directory: &Directory) {
+    for (one, other, key) in handover.take_relayed() {
+        let (permit, for_next) = (directory.outbound().acquire(), handover.clone());
+        let count = |key| {
+            directory
+                .meters()
+                .open(key, Some(directory.me()), Purpose::Proxy)
+        };
+        let counted = key.map(count);
+        handover.spawn(async move {
+            let _held = (permit, counted);
+            relay(&for_next, one, other, key).await;
+        });
+    }
+}
+
+/// Connects to a task. Retries for a while, because the tasks of a lost node are soon rescheduled, and wakes a
+/// sleeping service.
+pub(crate) async fn connect<W: Channel>(
+    directory: &Directory,
+    query: &ServiceQuery,
+    port: u16,
+    caller: Option<Caller>,
+) -> io::Result<Connection<W>> {
+    let mut wait = Wait::new(directory, READY_TIMEOUT);
+    loop {
+        let error = match directory.connect(query, port, caller).await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => error,
+        };
+        let sleepers = directory.sleepers(|sleeper| query.wakes(sleeper));
+        let had_tasks = error.kind() != io::ErrorKind::NotFound;
+        if wait.next(&sleepers, had_tasks).await.is_err() {
+            return Err(error);
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Resolves a task's internal port to an address that its node can reach.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use starling_exec::Executors;
+use starling_peer::caller::{Caller, header};
+use starling_wire::{Epoch, JobSpec, TaskId, Transport};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+
+/// The reason why a port of a task has no address on its node.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PortError {
+    /// The task has no reachable address, and the port is not published.
+    #[error("port {0} of the task is not published on its node; add it to `ports`")]
+    NotPublished(u16),
+    /// The task has a dynamic port, but is not running.
+    #[error("the task has no dynamic port, because it has not started or has exited")]
+    NotAssigned,
+}
+
+/// How a port of a task is reached from its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Port {
+    at: At,
+    /// Whether connections start with a PROXY protocol header.
+    proxy_protocol: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum At {
+    /// An address of the node.
+    Node(SocketAddr),
+    /// A port at the task's own address, which the node may be unable to reach.
+    Inside(u16),
+    /// An address of the node, and the task's port for which the node chooses one of its own.
+    Dynamic(Ipv4Addr, u16, Transport),
+}
+
+impl Port {
+    /// The route to a port as the task sees it. Port 0 is the dynamic port of a process.
+    pub fn of(spec: &JobSpec, port: u16, transport: Transport) -> Self {
+        let mut mapping = spec.ports().iter();
+        let mapping =
+            mapping.find(|mapping| mapping.inside == port && mapping.transport == transport);
+        let container = spec.container.as_deref();
+        let is_isolated = container.is_some_and(|container| !container.runtime.host_network);
+        let is_isolated = is_isolated || spec.vm.is_some();
+        let at = match mapping {
+            Some(mapping) => {
+                let address = mapping.address.filter(|address| !address.is_unspecified());
+                let address = address.unwrap_or(Ipv4Addr::LOCALHOST);
+                match mapping.host {
+                    0 => At::Dynamic(address, port, transport),
+                    host => At::Node((address, host).into()),
+                }
+            }
+            None if is_isolated => At::Inside(port),
+            None if port == 0 => At::Dynamic(Ipv4Addr::LOCALHOST, port, transport),
+            None => At::Node((Ipv4Addr::LOCALHOST, port).into()),
+        };
+        let proxy_protocol = transport == Transport::Tcp && spec.proxy_protocol.contains(&port);
+        Self { at, proxy_protocol }
+    }
+
+    /// The route to the metrics of `progress`. Its port is one of the node, unless it is mapped to a dynamic port.
+    pub fn of_metrics(spec: &JobSpec, port: u16) -> Self {
+        let at = match Self::of(spec, port, Transport::Tcp).at {
+            at @ At::Dynamic(..) => at,
+            _ => At::Node((Ipv4Addr::LOCALHOST, port).into()),
+        };
+        let proxy_protocol = false;
+        Self { at, proxy_protocol }
+    }
+
+    /// A port at the task's own address.
+    pub const fn inside(port: u16, proxy_protocol: bool) -> Self {
+        Self {
+            at: At::Inside(port),
+            proxy_protocol,
+        }
+    }
+
+    /// The address at which this node reaches the port.
+    pub async fn address(
+        self,
+        executors: &Executors,
+        key: (TaskId, Epoch),
+    ) -> Result<SocketAddr, PortError> {
+        match self.at {
+            At::Node(at) => Ok(at),
+            At::Dynamic(address, inside, transport) => {
+                let port = executors.dynamic_port(key, inside, transport);
+                Ok((address, port.ok_or(PortError::NotAssigned)?).into())
+            }
+            At::Inside(port) => {
+                let address = executors.address_of(key).await;
+                let address = address.ok_or(PortError::NotPublished(port))?;
+                Ok(SocketAddr::new(address, port))
+            }
+        }
+    }
+
+    /// Connects to the port at `at`, on behalf of a client or of the daemon itself.
+    pub async fn connect(self, at: SocketAddr, caller: Option<Caller>) -> io::Result<TcpStream> {
+        let mut stream = TcpStream::connect(at).await?;
+        // Do not delay small writes.
+        let _ = stream.set_nodelay(true);
+        if self.proxy_protocol {
+            stream.write_all(&header(caller)).await?;
+        }
+        Ok(stream)
+    }
+}
+
+/// The address at which other machines reach a task's port, if any. An unspecified IP address means all of the node's
+/// addresses. Port 0 means the task's [`Executors::dynamic_port`].
+pub fn from_outside(spec: &JobSpec, port: u16) -> Option<SocketAddr> {
+    let mut mapping = spec.ports().iter();
+    let mapping =
+        mapping.find(|mapping| mapping.inside == port && mapping.transport == Transport::Tcp);
+    let at = match (mapping, Port::of(spec, port, Transport::Tcp).at) {
+        (Some(mapping), _) => (
+            mapping.address.unwrap_or(Ipv4Addr::UNSPECIFIED),
+            mapping.host,
+        ),
+        (None, At::Node(_) | At::Dynamic(..)) => (Ipv4Addr::UNSPECIFIED, port),
+        (None, At::Inside(_)) => return None,
+    };
+    (!at.0.is_loopback()).then(|| at.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_wire::Container;
+
+    use super::*;
+
+    #[test]
+    fn a_port_is_found_where_it_is_published_or_at_the_container() {
+        let local = |port| At::Node((Ipv4Addr::LOCALHOST, port).into());
+        let process = JobSpec::default();
+        assert_eq!(Port::of(&process, 8080, Transport::Tcp).at, local(8080));
+        let dynamic = |port| At::Dynamic(Ipv4Addr::LOCALHOST, port, Transport::Tcp);
+        assert_eq!(Port::of(&process, 0, Transport::Tcp).at, dynamic(0));
+        let mut container = Container {
+            ports: vec!["8000:80".parse().unwrap(), "53:53/udp".parse().unwrap()],
+            ..Container::default()
+        };
+        let of = |container: &Container, port| {
+            let spec = JobSpec {
+                container: Some(Box::new(container.clone())),
+                ..JobSpec::default()
+            };
+            Port::of(&spec, port, Transport::Tcp).at
+        };
+        assert_eq!(of(&container, 80), local(8000));
+        assert_eq!(of(&container, 53), At::Inside(53));
+        let outside = |container: &Container, port| {
+            let spec = JobSpec {
+                container: Some(Box::new(container.clone())),
+                ..JobSpec::default()
+            };
+            from_outside(&spec, port).map(|at| at.to_string())
+        };
+        assert_eq!(outside(&container, 80).as_deref(), Some("0.0.0.0:8000"));
+        assert_eq!(outside(&container, 53), None);
+        let mine = vec!["127.0.0.1:8000:80".parse().unwrap()];
+        let mine = Container {
+            ports: mine,
+            ..Container::default()
+        };
+        assert_eq!(outside(&mine, 80), None);
+        container.ports.push("0:81".parse().unwrap());
+        assert_eq!(of(&container, 81), dynamic(81));
+        container.runtime.host_network = true;
+        assert_eq!(of(&container, 53), local(53));
+    }
+}

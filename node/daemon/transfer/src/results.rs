@@ -1,0 +1,161 @@
+//! Finds the output files of tasks in the cluster, and reads them from other nodes without storing them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use starling_api::{ApiError, TaskResults, TaskView, codes};
+use starling_content::{CHUNK, MAX_LIST, Part, ResultStore, Results};
+use starling_net::Net;
+use starling_peer::call;
+use starling_peer::content::{ContentRequest, READ_TIMEOUT};
+use starling_peer::{PeerRequest, ask, open};
+use starling_wire::{JobId, NodeId, TaskId};
+use tokio::time::timeout;
+
+/// Maximum number of tasks per request, so that a node responds within the default timeout.
+pub(crate) const PAGE: usize = 5000;
+
+/// A search for output files.
+pub(crate) struct Search<'a> {
+    pub net: &'a Net,
+    pub me: NodeId,
+    /// The records of this node.
+    pub local: &'a ResultStore,
+    /// The other live nodes.
+    pub others: Vec<NodeId>,
+}
+
+impl Search<'_> {
+    /// Locates the results of `tasks`, which are in index order. This node is checked first, then the tasks' hosts, and
+    /// then all other nodes, which may have copies.
+    pub(crate) async fn locate(mut self, job: JobId, tasks: &[TaskView]) -> Vec<TaskResults> {
+        let mut all = Vec::with_capacity(tasks.len());
+        for tasks in tasks.chunks(PAGE) {
+            let mut page = Page::new(tasks);
+            if let Some((first, last)) = page.range() {
+                page.add(self.me, self.local.range(job, first, last));
+            }
+            let hosts: BTreeSet<NodeId> = page.open.values().map(|(_, host)| *host).collect();
+            for is_host in [true, false] {
+                let mut nodes = self.others.clone();
+                nodes.retain(|node| hosts.contains(node) == is_host);
+                self.ask_nodes(job, nodes, &mut page).await;
+            }
+            all.append(&mut page.found);
+        }
+        all
+    }
+
+    async fn ask_nodes(&mut self, job: JobId, nodes: Vec<NodeId>, page: &mut Page<'_>) {
+        let Some((first, last)) = page.range() else {
+            return;
+        };
+        let net = self.net;
+        let request = &call::JobResults { job, first, last };
+        let asked = nodes.into_iter();
+        let asked = asked.map(|node| async move { (node, ask(net, node, request).await) });
+        let mut answers: FuturesUnordered<_> = asked.collect();
+        while !page.open.is_empty()
+            && let Some((node, answer)) = answers.next().await
+        {
+            match answer {
+                Ok(records) => page.add(node, records),
+                Err(ApiError { code, .. }) if code == codes::BAD_REQUEST => {
+                    self.ask_older_host(job, node, page).await;
+                }
+                Err(_) => self.others.retain(|other| *other != node),
+            }
+        }
+    }
+
+    /// An older node has only the results of its own tasks, and reports them one by one.
+    async fn ask_older_host(&self, job: JobId, node: NodeId, page: &mut Page<'_>) {
+        let mut hosted = page.open.clone();
+        hosted.retain(|_, (_, host)| *host == node);
+        for index in hosted.into_keys() {
+            let request = call::Results(TaskId { job, index });
+            match ask(self.net, node, &request).await {
+                Ok(found) => page.add(node, found.map(|results| (index, results))),
+                Err(_) => break,
+            }
+        }
+    }
+}
+
+/// The tasks of one request.
+struct Page<'a> {
+    tasks: &'a [TaskView],
+    found: Vec<TaskResults>,
+    /// The position and host of each task that was placed and has not been found, by index.
+    open: BTreeMap<u32, (usize, NodeId)>,
+}
+
+impl<'a> Page<'a> {
+    fn new(tasks: &'a [TaskView]) -> Self {
+        let open = tasks.iter().enumerate().filter_map(|(at, task)| {
+            Some((task.index, (at, task.node.as_ref()?.id.parse().ok()?)))
+        });
+        Self {
+            tasks,
+            found: tasks.iter().map(TaskResults::missing).collect(),
+            open: open.collect(),
+        }
+    }
+
+    fn range(&self) -> Option<(u32, u32)> {
+        let mut indexes = self.open.keys().copied();
+        Some((indexes.next()?, *self.open.last_key_value()?.0))
+    }
+
+    /// Takes the records of `node`. A record on another node than the host may be from an attempt that does not count.
+    fn add(&mut self, node: NodeId, records: impl IntoIterator<Item = (u32, Results)>) {
+        for (index, results) in records {
+            let Some(&(at, host)) = self.open.get(&index) else {
+                continue;
+            };
+            if results.epoch != self.tasks[at].epoch && (host != node || results.is_copy) {
+                continue;
+            }
+            self.open.remove(&index);
+            let found = &mut self.found[at];
+            found.node = Some(node.to_string());
+            found.problem = results.kept.clone().err();
+            if let Ok((name, size)) = results.kept {
+                (found.hash, found.size) = (Some(name.to_string()), size);
+            }
+        }
+    }
+}
+
+/// Reads and verifies a part of a content. Returns `None` if the node lacks it or does not respond.
+pub(crate) async fn read_part(net: &Net, node: NodeId, part: Part) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    // The node's upload budget may end a response early.
+    loop {
+        let skip = u32::try_from(bytes.len()).ok()?;
+        let (request, limit) = match part {
+            Part::List(_) if skip > 0 => return None,
+            Part::List(name) => (ContentRequest::List(name), MAX_LIST),
+            Part::Chunk(hash) => {
+                let (hashes, most) = (vec![hash], CHUNK as u32);
+                (ContentRequest::Chunks { hashes, skip, most }, CHUNK)
+            }
+        };
+        let request = PeerRequest::Content(request);
+        let opened = timeout(READ_TIMEOUT, open(net, node, &request)).await;
+        let mut stream = opened.ok()?.ok()?;
+        while let Some(piece) = timeout(READ_TIMEOUT, stream.next()).await.ok()? {
+            bytes.extend(piece.ok()?);
+            if bytes.len() > limit {
+                return None;
+            }
+        }
+        if bytes.len() == skip as usize {
+            return None;
+        }
+        if part.matches(&bytes) {
+            return Some(bytes);
+        }
+    }
+}

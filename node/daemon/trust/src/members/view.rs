@@ -1,0 +1,292 @@
+//! API views of the membership.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use starling_api::{
+    Admission, JoinTokenState, JoinTokenView, MemberRole, MemberView, NodeRef, TrustChanged,
+    TrustMode, TrustView,
+};
+use starling_engine::Engine;
+use starling_engine::trust::{Mode, Roster, TrustError};
+use starling_views::views::node_ref;
+use starling_wire::trust::{Action, GrantedLabels, KeyId, NodeRole};
+use starling_wire::{NodeId, Time};
+
+/// Number of characters of a token's public key that make its ID.
+const TOKEN_ID_LEN: usize = 10;
+
+/// A node that this node knows of, whether or not the log lists it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct NodeStatus {
+    pub(super) name: String,
+    pub(super) is_live: bool,
+    /// Its protocol version; 0 if that is unknown.
+    pub(super) protocol: u32,
+    /// The volumes whose home it is.
+    pub(super) volumes: Vec<String>,
+}
+
+/// The state on which a membership request is decided.
+pub(super) struct Snapshot {
+    pub(super) me: NodeId,
+    /// The cluster's wall-clock time.
+    pub(super) date: Time,
+    pub(super) roster: Arc<Roster>,
+    pub(super) known: BTreeMap<NodeId, NodeStatus>,
+}
+
+/// The nodes that are gone, and the live ones. After a restart a dead node is no longer in the view, but partitions,
+/// volumes and jobs still refer to it.
+pub fn known_nodes(engine: &Engine) -> (Vec<NodeRef>, Vec<NodeRef>) {
+    let gossip = engine.gossip();
+    let mut gone: BTreeSet<NodeId> = gossip.members().map(|member| member.node).collect();
+    let away = engine.cuts().flat_map(|record| &record.away);
+    gone.extend(
+        away.filter(|(_, back)| back.is_none())
+            .map(|(node, _)| *node),
+    );
+    gone.extend(engine.volumes().filter_map(|home| home.node));
+    gone.extend(engine.jobs().flat_map(|job| &job.owners));
+    gone.retain(|node| {
+        !gossip.is_removed(node) && !gossip.state(node).is_some_and(|it| it.is_live())
+    });
+    let named = |node: NodeId| {
+        let mut found = node_ref(engine, &node);
+        let home = engine.volumes().find(|home| home.node == Some(node));
+        if let Some(home) = home.filter(|_| found.name.is_empty()) {
+            found.name.clone_from(&home.host);
+        }
+        found
+    };
+    (
+        gone.into_iter().map(named).collect(),
+        gossip.live().map(named).collect(),
+    )
+}
+
+fn role(role: NodeRole) -> MemberRole {
+    match role {
+        NodeRole::Admin => MemberRole::Admin,
+        _ => MemberRole::Worker,
+    }
+}
+
+fn labels(labels: &GrantedLabels) -> Vec<String> {
+    let text = |(key, value): (&String, &String)| match value.is_empty() {
+        true => key.clone(),
+        false => format!("{key}={value}"),
+    };
+    labels.iter().map(text).collect()
+}
+
+fn token_id(key: &KeyId) -> String {
+    key.to_string().chars().take(TOKEN_ID_LEN).collect()
+}
+
+impl Snapshot {
+    pub(super) fn of(engine: &Engine) -> Self {
+        let (gossip, (gone, live)) = (engine.gossip(), known_nodes(engine));
+        let known = gone.into_iter().chain(live).filter_map(|node| {
+            let id: NodeId = node.id.parse().ok()?;
+            let member = gossip.member(&id);
+            let homes = engine.volumes().filter(|home| home.node == Some(id));
+            let known = NodeStatus {
+                name: node.name,
+                is_live: member.as_ref().is_some_and(|it| it.state.is_live()),
+                protocol: member.and_then(|it| it.fixed).map_or(0, |it| it.protocol),
+                volumes: homes.map(|home| home.volume.clone()).collect(),
+            };
+            Some((id, known))
+        });
+        Self {
+            me: gossip.me(),
+            date: engine.cluster_time(gossip.now()),
+            roster: Arc::clone(engine.roster()),
+            known: known.collect(),
+        }
+    }
+
+    /// A node with its current name, or else the one in the log.
+    pub(super) fn node(&self, node: &NodeId) -> NodeRef {
+        let names = [
+            self.known.get(node).map(|it| &it.name),
+            self.roster.member(node).map(|it| &it.name),
+            self.roster.suspended().get(node).map(|it| &it.name),
+            self.roster.expelled().get(node).map(|it| &it.name),
+        ];
+        let name = names.into_iter().flatten().find(|name| !name.is_empty());
+        NodeRef {
+            id: node.to_string(),
+            name: name.cloned().unwrap_or_default(),
+        }
+    }
+
+    /// The nodes in the log, and the others that have access through the shared secret.
+    pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
+        let roster = &self.roster;
+        let others = self.known.keys().filter(|node| roster.is_member(node));
+        let listed = roster.members().keys().chain(roster.suspended().keys());
+        let listed = listed.chain(roster.expelled().keys());
+        listed.chain(others).copied().collect()
+    }
+
+    pub(super) fn admission(&self, node: &NodeId) -> Admission {
+        let roster = &self.roster;
+        if roster.is_expelled(node) {
+            Admission::Expelled
+        } else if roster.member(node).is_some() || roster.mode() == Mode::SharedSecret {
+            Admission::Admitted
+        } else if roster.suspended().contains_key(node) {
+            Admission::Suspended
+        } else {
+            Admission::Unlisted
+        }
+    }
+
+    fn member(&self, node: &NodeId) -> MemberView {
+        let (listed, mut view) = (self.roster.member(node), MemberView::default());
+        view.node = self.node(node);
+        view.admission = self.admission(node);
+        view.role = self.roster.role(node).map(role);
+        view.labels = listed.map(|it| labels(&it.labels)).unwrap_or_default();
+        view.token = listed.and_then(|it| it.token.as_ref()).map(token_id);
+        view
+    }
+
+    pub(super) fn token(&self, key: &KeyId) -> Option<JoinTokenView> {
+        let (known, mut view) = (self.roster.invites().get(key)?, JoinTokenView::default());
+        view.id = token_id(key);
+        view.state = match known.check(self.date) {
+            Ok(()) => JoinTokenState::Valid,
+            Err(TrustError::TokenExpired) => JoinTokenState::Expired,
+            Err(TrustError::TokenUsedUp) => JoinTokenState::Used,
+            Err(_) => JoinTokenState::Revoked,
+        };
+        (view.role, view.labels) = (role(known.invite.role), labels(&known.invite.labels));
+        view.issuer = self.node(&known.issuer);
+        (view.uses, view.max_uses) = (known.used, known.invite.uses);
+        view.expires_at_ms = known.invite.expires.map(Time::as_millis);
+        Some(view)
+    }
+
+    pub(super) fn view(&self) -> TrustView {
+        let mut view = TrustView::default();
+        view.mode = match self.roster.mode() {
+            Mode::SharedSecret => TrustMode::SharedSecret,
+            Mode::Enabled => TrustMode::Enabled,
+            Mode::Locked => TrustMode::Locked,
+        };
+        view.members = self.nodes().iter().map(|it| self.member(it)).collect();
+        view.members.sort_by(|a, b| a.node.name.cmp(&b.node.name));
+        let mut invites: Vec<_> = self.roster.invites().iter().collect();
+        invites.sort_by_key(|(_, known)| known.created);
+        let tokens = invites.into_iter().filter_map(|(key, _)| self.token(key));
+        view.tokens = tokens.collect();
+        view.has_recovery_key = self.roster.recovery_key().is_some();
+        view.warnings = self.warnings();
+        view
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let (roster, mut warnings) = (&self.roster, Vec::new());
+        if roster.is_expelled(&self.me) {
+            return vec![
+                "this node was expelled; to join again, delete its node.key and use a new token"
+                    .into(),
+            ];
+        }
+        if roster.mode() == Mode::Enabled {
+            warnings.push(
+                "anyone who has the shared secret can still join as an admin; run `starling trust lock`".into(),
+            );
+        }
+        let members = roster.members().keys();
+        let admins: Vec<_> = members.filter(|node| roster.is_admin(node)).collect();
+        match admins[..] {
+            [] if roster.mode() == Mode::Locked => warnings.push(
+                "the cluster has no admin; run `starling trust grant NODE --role admin --recovery-key FILE`".into(),
+            ),
+            // A single node leaves nothing to recover.
+            [admin] if roster.recovery_key().is_none() && roster.members().len() > 1 => {
+                warnings.push(format!(
+                    "{} is the only admin, and the cluster cannot be changed if it is lost; run `starling recovery-key` there",
+                    self.node(admin).label()
+                ));
+            }
+            _ => {}
+        }
+        warnings.extend(roster.suspended().iter().map(|(node, suspended)| {
+            let cause = suspended.reason;
+            let (name, id) = (self.node(node), node.short());
+            format!(
+                "node {} is suspended because {cause}; run `starling trust confirm {id}` or `starling expel {id}`",
+                name.label()
+            )
+        }));
+        warnings.extend(roster.conflicts().iter().map(ToString::to_string));
+        warnings
+    }
+
+    /// The result of an action that has been applied.
+    pub(super) fn report(&self, action: &Action) -> TrustChanged {
+        let (roster, mut changed) = (&self.roster, TrustChanged::default());
+        match action {
+            Action::Revoke { key } => changed.tokens.extend(self.token(key)),
+            Action::Grant { node, .. } => {
+                changed.member = Some(self.member(node));
+                changed.warnings = self.warnings();
+            }
+            Action::Expel { node, .. } => {
+                changed.member = Some(self.member(node));
+                let revoked = roster.expelled().get(node).into_iter();
+                for key in revoked.flat_map(|it| &it.revoked) {
+                    changed.tokens.extend(self.token(key));
+                    let user = roster.credentials().get(key);
+                    let user = user.map(|it| it.credential.name.clone());
+                    changed.credentials.extend(user);
+                }
+                changed.warnings = self.after_expulsion(node);
+            }
+            Action::Lock => {
+                let is_off = |node: &&NodeId| !self.known.get(node).is_some_and(|it| it.is_live);
+                let off = self.nodes();
+                let off = off.iter().filter(is_off).filter(|it| roster.is_member(it));
+                changed.warnings.extend(off.map(|node| {
+                    let node = self.node(node);
+                    format!(
+                        "node {} is offline; upgrade it before it returns",
+                        node.label()
+                    )
+                }));
+            }
+            _ => {}
+        }
+        changed
+    }
+
+    fn after_expulsion(&self, node: &NodeId) -> Vec<String> {
+        let (name, mut warnings) = (self.node(node), Vec::new());
+        if self.roster.was_admin(node) {
+            warnings.push(format!(
+                "{} was an admin, with root access to all nodes; if it was misused while it was connected, rebuild the cluster",
+                name.label()
+            ));
+        }
+        let volumes = self.known.get(node).into_iter().flat_map(|it| &it.volumes);
+        warnings.extend(volumes.map(|volume| {
+            format!("volume {volume} was stored there; run `starling volume promote {volume}` or `starling volume forget {volume}`")
+        }));
+        let members = self.roster.members().keys();
+        let unreached = members.filter(|it| !self.known.get(it).is_some_and(|it| it.is_live));
+        warnings.extend(unreached.map(|other| {
+            let (other, name) = (self.node(other), name.label());
+            format!(
+                "node {} is unreachable, and trusts {name} until it reconnects",
+                other.label()
+            )
+        }));
+        warnings.extend(self.warnings());
+        warnings
+    }
+}

@@ -1,0 +1,34 @@
+//! Image IDs between the API's types and the engine's.
+
+use starling_api::ImageIdView;
+use starling_wire::{ImageId, JobSpec};
+
+/// The images that a job records, first those of its main container.
+pub(crate) fn recorded(spec: &JobSpec) -> Vec<ImageIdView> {
+    let ids = spec.container.iter().flat_map(|it| &it.resolved.ids);
+    let mut all: Vec<_> = ids.cloned().map(view).collect();
+    for step in &spec.group.steps {
+        for id in step.container.iter().flat_map(|it| &it.resolved.ids) {
+            let mut view = view(id.clone());
+            view.step.clone_from(&step.name);
+            all.push(view);
+        }
+    }
+    all
+}
+
+pub fn view(image: ImageId) -> ImageIdView {
+    let mut view = ImageIdView::default();
+    (view.arch, view.id, view.node) = (image.arch, image.id, image.node);
+    (view.fingerprint, view.repo_digest) = (image.fingerprint, image.repo_digest);
+    view.tagged_at_ms = image.tagged_at_ms;
+    view
+}
+
+pub fn from_view(view: ImageIdView) -> ImageId {
+    let mut image = ImageId::default();
+    (image.arch, image.id, image.node) = (view.arch, view.id, view.node);
+    (image.fingerprint, image.repo_digest) = (view.fingerprint, view.repo_digest);
+    image.tagged_at_ms = view.tagged_at_ms;
+    image
+}

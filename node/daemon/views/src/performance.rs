@@ -1,0 +1,183 @@
+//! API views of performance targets and of the usage of tasks.
+
+use starling_api::{
+    DecisionView, EstimateView, NeedView, PerformanceView, SampleView, SizeView, TargetKind,
+    TargetState, TargetView, TaskUsageView,
+};
+use starling_engine::sizing::{self, TargetStatus};
+use starling_engine::{Engine, Job, JobState};
+use starling_placement::Resources;
+use starling_wire::{JobId, JobSpec, PerformanceTarget, Port, TaskId};
+
+use super::views::{millis, node_ref};
+use crate::dates::Dates;
+
+/// A target's kind and its value in the API's unit.
+#[allow(clippy::cast_precision_loss)]
+pub fn kind_and_value(target: PerformanceTarget) -> (TargetKind, f64) {
+    match target {
+        PerformanceTarget::P95(micros) => (TargetKind::P95, micros as f64 / 1e3),
+        PerformanceTarget::Rate(rate) => (TargetKind::Rate, rate as f64 / 1e3),
+        PerformanceTarget::Finish(ms) => (TargetKind::Finish, ms as f64),
+        _ => (TargetKind::Other, 0.0),
+    }
+}
+
+/// Rounds to three decimals. JSON has no infinite numbers, so they become 0.
+fn rounded(value: f64) -> f64 {
+    let value = (value * 1e3).round() / 1e3;
+    if value.is_finite() { value } else { 0.0 }
+}
+
+/// Converts a measured value to the API's unit.
+fn measured(job: &Job, value: Option<f64>) -> Option<f64> {
+    let is_rate = matches!(job.spec.sizing.target?, PerformanceTarget::Rate(_));
+    let value = value.filter(|value| value.is_finite())?;
+    Some(rounded(if is_rate { value } else { value * 1e3 }))
+}
+
+const fn state(state: sizing::TargetState) -> TargetState {
+    match state {
+        sizing::TargetState::Learning => TargetState::Learning,
+        sizing::TargetState::Met => TargetState::Met,
+        sizing::TargetState::Adjusting => TargetState::Adjusting,
+        sizing::TargetState::Asleep => TargetState::Asleep,
+        sizing::TargetState::Unmeasured => TargetState::Unmeasured,
+        sizing::TargetState::NotMet => TargetState::NotMet,
+        _ => TargetState::Other,
+    }
+}
+
+/// The state of an active job with a target or `sleep_after`, or the result of a job with a deadline that succeeded.
+pub(crate) fn target(engine: &Engine, job: &Job, dates: Dates) -> Option<TargetView> {
+    let sizing = &job.spec.sizing;
+    let is_shown = sizing.target.is_some() || sizing.sleep_after_ms.is_some();
+    if !is_shown || job.spec.schedule.is_some() {
+        return None;
+    }
+    let mut view = TargetView::default();
+    (view.kind, view.value) = sizing.target.map(kind_and_value).unzip();
+    let submitted = dates.millis(job.submitted);
+    let since = sizing.since.map_or(submitted, |at| at.as_micros() / 1_000);
+    if let Some(PerformanceTarget::Finish(allowed)) = sizing.target {
+        view.due_at_ms = Some(since.saturating_add(allowed));
+    }
+    if job.state != JobState::Active {
+        let ended = job
+            .finished
+            .filter(|_| job.counts.succeeded == job.wanted());
+        let (ended, due) = (dates.millis(ended?), view.due_at_ms?);
+        view.ends_at_ms = Some(ended);
+        view.state = match ended <= due {
+            true => TargetState::Met,
+            false => TargetState::NotMet,
+        };
+        return Some(view);
+    }
+    let status = engine.target_status(job.id);
+    view.state = match &status {
+        _ if job.is_asleep() => TargetState::Asleep,
+        Some(status) => state(status.state),
+        None if sizing.target.is_none() => TargetState::Met,
+        None if job.actor == engine.gossip().me() => TargetState::Learning,
+        None => TargetState::Unmeasured,
+    };
+    let status = status.filter(|_| !job.is_asleep()).unwrap_or_default();
+    view.measured = measured(job, status.latest.measured);
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // The cast saturates.
+    let end = |ms: f64| since.saturating_add(ms as u64);
+    view.ends_at_ms = view.due_at_ms.and(view.measured).map(end);
+    view.reason = status.shortfall.map(sizing::Shortfall::reason);
+    view.remedy = status.shortfall.map(|it| it.remedy().to_owned());
+    view.pinned = sizing.count.and(sizing.pinned);
+    Some(view)
+}
+
+/// An owner's part of a job's performance: everything except the usage of tasks and the requests.
+pub fn of_owner(engine: &Engine, job: &Job, dates: Dates) -> PerformanceView {
+    let TargetStatus {
+        minutes,
+        need,
+        history,
+        decisions,
+        ..
+    } = engine.target_status(job.id).unwrap_or_default();
+    let mut view = PerformanceView::default();
+    (view.job, view.target) = (job.id.to_string(), target(engine, job, dates));
+    (view.minutes_met, view.minutes_measured) = minutes;
+    view.need = need.map(|need| {
+        let mut view = NeedView::default();
+        (view.cores, view.margin) = (rounded(need.cores), rounded(need.margin));
+        (view.per_second, view.cost_ms) = (rounded(need.rate), rounded(need.cost * 1e3));
+        view.task_limit = need.knee.filter(|knee| knee.is_finite()).map(rounded);
+        view
+    });
+    for sample in history {
+        let mut point = SampleView::default();
+        (point.at_ms, point.tasks) = (dates.millis(sample.at), sample.tasks);
+        (point.measured, point.per_second) = (measured(job, sample.measured), rounded(sample.rate));
+        (point.reserved_cpu_millis, point.used_cpu_millis) = (sample.reserved, sample.used);
+        view.history.push(point);
+    }
+    for (at, message) in decisions {
+        let mut decision = DecisionView::default();
+        (decision.at_ms, decision.message) = (dates.millis(at), message);
+        view.decisions.push(decision);
+    }
+    view
+}
+
+fn size(resources: Resources) -> SizeView {
+    let mut view = SizeView::default();
+    (view.cpu_millis, view.memory) = (resources.cpu, resources.memory);
+    view
+}
+
+/// The usage of a job's running tasks on this node. `ports` returns the dynamic ports of a placement.
+pub fn usage(
+    engine: &Engine,
+    job: JobId,
+    ports: impl Fn((TaskId, u64)) -> Vec<Port>,
+) -> Vec<TaskUsageView> {
+    let port = |port: Port| match port.inside {
+        0 => port.host.to_string(),
+        _ => port.to_string(),
+    };
+    let running = engine.held();
+    let running = running.filter(|held| held.task.job == job && held.runs && held.ended.is_none());
+    let views = running.map(|held| {
+        let measured = engine.task_size(held.task).unwrap_or_default();
+        let mut view = TaskUsageView::default();
+        (view.index, view.node) = (held.task.index, node_ref(engine, &engine.gossip().me()));
+        (view.reserved, view.suggested) = (size(measured.reserved), measured.suggested.map(size));
+        (view.used.cpu_millis, view.used.memory) = (measured.cpu, measured.memory);
+        view.ports = Vec::from_iter(ports((held.task, held.epoch)).into_iter().map(port));
+        view
+    });
+    views.collect()
+}
+
+/// The size that suffices for all of these tasks.
+pub fn suggested(tasks: &[TaskUsageView]) -> Option<SizeView> {
+    let sizes = tasks.iter().filter_map(|task| task.suggested);
+    sizes.reduce(|mut most, size| {
+        most.cpu_millis = most.cpu_millis.max(size.cpu_millis);
+        most.memory = most.memory.max(size.memory);
+        most
+    })
+}
+
+/// The size and duration that earlier runs predict for a job's tasks.
+pub fn estimate(engine: &Engine, spec: &JobSpec) -> EstimateView {
+    let mut view = EstimateView::default();
+    if let Some(estimate) = engine.estimate_size(spec) {
+        (view.runs, view.size) = (estimate.runs, Some(size(estimate.size)));
+        view.tasks = Some(estimate.count);
+        view.node = estimate.node.map(|node| node_ref(engine, &node));
+        let interval = estimate
+            .duration
+            .map(|it| (millis(*it.start()), millis(*it.end())));
+        (view.shortest_ms, view.longest_ms) = interval.unzip();
+    }
+    view
+}

@@ -1,0 +1,368 @@
+//! Transfers volume copies. The home packs a volume as content, the target nodes fetch it, and a new home unpacks it.
+//! Unchanged chunks are not transferred again. The engine decides when each step happens.
+
+use std::io::{self, Read};
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{FutureExt, StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use starling_content::Store;
+use starling_engine::{Inside, Unpack, VolumeEffect, VolumeEvent};
+use starling_net::CallReply;
+use starling_peer::content::ContentRequest;
+use starling_transfer::Label;
+use starling_transfer::fetch::next;
+use starling_wire::{Digest, NodeId, VolumePart, codec};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::VolumeTransfers;
+use crate::data::Progress;
+
+/// Interval between progress reports to the volume's home.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout for sending one report.
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which a received copy is held before the engine must have pinned it.
+const HOLD_DURATION: Duration = Duration::from_secs(120);
+/// How long a copy that is to be unpacked may make no progress while its missing chunks are fetched.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum size of a response in bytes.
+const MAX_RESPONSE: usize = 64 << 10;
+
+/// The progress of a node that is receiving a copy.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Step {
+    /// Bytes received, and the total.
+    Came(u64, u64),
+    /// The copy is complete and on disk.
+    Done,
+    /// The transfer failed, with a message for users.
+    Failed(String),
+}
+
+impl VolumeTransfers {
+    /// Runs a volume effect in the background. Results go to `events`, which closes with the daemon.
+    pub fn change_volumes(&self, effect: VolumeEffect, events: mpsc::Sender<VolumeEvent>) {
+        let (service, data) = (self.clone(), self.data.clone());
+        let answer = match effect {
+            VolumeEffect::Copy {
+                volumes,
+                to,
+                before,
+            } => {
+                // Registered before a client can ask for the progress.
+                let transfers = to.into_iter().map(|to| (to, data.begin(&volumes, to)));
+                let transfers = transfers.collect();
+                tokio::spawn(service.copy_volumes(volumes, transfers, before, events));
+                return;
+            }
+            VolumeEffect::CancelCopy { volume } => return data.cancel(&volume),
+            VolumeEffect::Check { volume, in_engine } => {
+                async move { VolumeEvent::Checked(data.check(&volume, in_engine).await) }.boxed()
+            }
+            VolumeEffect::Unpack(copies) => async move {
+                let problem = service.unpack_volumes(&copies).await.err();
+                let volume = copies.first().map(|copy| copy.volume.clone());
+                let volume = volume.unwrap_or_default();
+                VolumeEvent::Unpacked { volume, problem }
+            }
+            .boxed(),
+            VolumeEffect::Clear { volume, aside } => async move {
+                let result = match aside {
+                    Some(aside) => data.set_aside(&volume, &aside).await.map(Vec::from_iter),
+                    None => data.discard(&volume).await.map(|()| Vec::new()),
+                };
+                VolumeEvent::Cleared { volume, result }
+            }
+            .boxed(),
+            other => return tracing::error!(?other, "unknown operation on volumes"),
+        };
+        tokio::spawn(async move { events.send(answer.await).await });
+    }
+
+    /// Captures a group of volumes, and sends it to one node after the other.
+    async fn copy_volumes(
+        self,
+        volumes: Vec<String>,
+        transfers: Vec<(NodeId, Progress)>,
+        before: Vec<Inside>,
+        events: mpsc::Sender<VolumeEvent>,
+    ) {
+        let cancelled = || "the copy was cancelled".to_owned();
+        let captured = tokio::select! {
+            captured = self.capture(&volumes, &before) => captured.map_err(|e| e.to_string()),
+            _ = join_all(transfers.iter().map(|(_, transfer)| transfer.cancelled())) => Err(cancelled()),
+        };
+        let mut checks = Vec::new();
+        for (volume, in_engine) in volumes
+            .iter()
+            .flat_map(|name| [(name, false), (name, true)])
+        {
+            checks.push(self.data.check(volume, in_engine).await);
+        }
+        let _ = events.send(VolumeEvent::Captured(checks)).await;
+        let parts = |volume: &String| {
+            let all = captured.iter().flatten().filter(|(name, _)| name == volume);
+            let parts = all.flat_map(|(_, parts)| parts).map(|(part, _)| *part);
+            parts.collect::<Vec<VolumePart>>()
+        };
+        for (to, transfer) in transfers {
+            let all = volumes.iter().flat_map(parts).collect();
+            let sent = match &captured {
+                Err(problem) => Err(problem.clone()),
+                Ok(_) => tokio::select! {
+                    biased;
+                    () = transfer.cancelled() => Err(cancelled()),
+                    sent = self.send_parts(volumes.join(", "), to, all, &transfer) => sent,
+                },
+            };
+            for volume in &volumes {
+                let (volume, copied) = (volume.clone(), sent.clone().map(|()| parts(volume)));
+                let _ = events
+                    .send(VolumeEvent::Copied { volume, to, copied })
+                    .await;
+            }
+            transfer.end(sent.err());
+        }
+    }
+
+    /// Asks another node to fetch the parts of a volume.
+    async fn send_parts(
+        &self,
+        volume: String,
+        to: NodeId,
+        parts: Vec<VolumePart>,
+        transfer: &Progress,
+    ) -> Result<(), String> {
+        let from = self.handle.read(|engine| engine.gossip().me()).await;
+        let request = ContentRequest::Keep {
+            volume,
+            parts,
+            from: from.map_err(|error| error.to_string())?,
+        };
+        let failed = |error: starling_transfer::fetch::HolderError| error.to_string();
+        let mut steps = self.contents.ask(to, request).await.map_err(failed)?;
+        while let Some(step) = next(&mut steps).await.map_err(failed)? {
+            match codec::decode_shared::<Step>(&step, MAX_RESPONSE) {
+                Ok(Step::Came(received, total)) => transfer.received(received, total),
+                Ok(Step::Done) => return Ok(()),
+                Ok(Step::Failed(problem)) => return Err(problem),
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        Err("the transfer was interrupted".to_owned())
+    }
+
+    /// Fetches a copy of a volume and reports progress until it is complete.
+    pub async fn receive_volume(
+        &self,
+        (volume, parts, from): (String, Vec<VolumePart>, NodeId),
+        mut reply: CallReply,
+    ) -> Option<()> {
+        let names: Vec<Digest> = parts.iter().map(|part| part.content).collect();
+        let total: u64 = parts.iter().map(|part| part.size).sum();
+        let label = Label {
+            job: None,
+            task: None,
+            what: format!("a copy of volume {volume}"),
+            from: Some(from),
+        };
+        let fetched = async {
+            let mut holds = Vec::new();
+            for name in &names {
+                self.contents.fetch(*name, &label).await?;
+                holds.push(self.store().hold_transient(*name));
+            }
+            self.contents.settle().await?;
+            Ok::<_, starling_transfer::FetchError>(holds)
+        };
+        tokio::pin!(fetched);
+        loop {
+            let step = tokio::select! {
+                fetched = &mut fetched => match fetched {
+                    Ok(holds) => {
+                        // Hold the content until the engine has recorded the copy.
+                        tokio::spawn(async move {
+                            sleep(HOLD_DURATION).await;
+                            drop(holds);
+                        });
+                        Step::Done
+                    }
+                    Err(error) => Step::Failed(error.to_string()),
+                },
+                () = sleep(PROGRESS_INTERVAL) => Step::Came(received(self.store(), &names), total),
+            };
+            let is_final = !matches!(step, Step::Came(..));
+            let sent = timeout(SEND_TIMEOUT, reply.send(codec::encode(&step))).await;
+            sent.ok()?.ok()?;
+            if is_final {
+                return reply.finish().await.ok();
+            }
+        }
+    }
+
+    /// Restores a group of volumes from their copies. After an error the volumes are unchanged.
+    async fn unpack_volumes(&self, copies: &[Unpack]) -> Result<(), String> {
+        let mut holds = Vec::new();
+        for copy in copies {
+            for part in &copy.parts {
+                self.complete(&copy.volume, part.content).await?;
+                holds.push(self.store().hold(part.content));
+            }
+        }
+        let data = &self.data;
+        let mut changed = Vec::new();
+        let unpacked = async {
+            for Unpack {
+                volume,
+                parts,
+                aside,
+                ..
+            } in copies
+            {
+                changed.push((volume, data.set_aside(volume, aside).await?));
+                for part in parts {
+                    self.unpack_part(volume, part, aside).await?;
+                }
+            }
+            Ok(())
+        };
+        let unpacked = unpacked.await;
+        for (volume, aside) in changed.into_iter().filter(|_| unpacked.is_err()) {
+            let mut undone = data.discard(volume).await;
+            if let (Ok(()), Some(aside)) = (&undone, aside) {
+                undone = data.rename(&aside, volume).await;
+            }
+            if let Err(error) = undone {
+                tracing::warn!(volume, %error, "cannot remove a partly unpacked copy");
+            }
+        }
+        unpacked
+    }
+
+    /// Verifies every chunk of a content, and fetches those that are missing or damaged.
+    async fn complete(&self, volume: &str, content: Digest) -> Result<(), String> {
+        let chunks = Chunks::of(self.store().clone(), content);
+        // The store drops each chunk that fails its checksum.
+        let verified = tokio::task::spawn_blocking(|| chunks.for_each(drop));
+        verified.await.map_err(|error| error.to_string())?;
+        let label = Label {
+            job: None,
+            task: None,
+            what: format!("a copy of volume {volume}"),
+            from: None,
+        };
+        let fetched = self
+            .contents
+            .fetch_within(content, &label, FETCH_TIMEOUT)
+            .await;
+        fetched.map_err(|error| format!("the copy on this node is incomplete: {error}"))
+    }
+
+    async fn unpack_part(
+        &self,
+        volume: &str,
+        part: &VolumePart,
+        aside: &str,
+    ) -> Result<(), String> {
+        let chunks = Chunks::of(self.store().clone(), part.content);
+        let data = &self.data;
+        if part.in_engine {
+            let pieces = stream::unfold(chunks, |mut chunks| async {
+                let (piece, chunks) = tokio::task::spawn_blocking(move || (chunks.next(), chunks))
+                    .await
+                    .ok()?;
+                Some((piece?, chunks))
+            });
+            data.replace_in_engine(volume, aside, pieces.boxed()).await
+        } else {
+            data.replace_dir(volume, aside, chunks).await
+        }
+    }
+}
+
+/// The number of bytes of these contents that are in the store.
+fn received(store: &Store, names: &[Digest]) -> u64 {
+    let here = names.iter().filter_map(|name| {
+        let missing = store.missing(*name);
+        let missing: u64 = missing.iter().map(|chunk| u64::from(chunk.len)).sum();
+        Some(store.list(*name)?.bytes().saturating_sub(missing))
+    });
+    here.sum()
+}
+
+/// A content's bytes, chunk by chunk.
+pub(crate) struct Chunks {
+    store: Store,
+    /// The remaining chunks, in reverse order.
+    left: Vec<Digest>,
+    piece: io::Cursor<Vec<u8>>,
+}
+
+impl Chunks {
+    pub(crate) fn of(store: Store, name: Digest) -> Self {
+        let list = store.list(name);
+        let chunks = list.iter().flat_map(|list| list.chunks.iter().rev());
+        Self {
+            left: chunks.map(|chunk| chunk.hash).collect(),
+            piece: io::Cursor::default(),
+            store,
+        }
+    }
+}
+
+impl Iterator for Chunks {
+    type Item = io::Result<Vec<u8>>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let hash = self.left.pop()?;
+        Some(self.store.get(hash).map_err(io::Error::other))
+    }
+}
+
+impl Read for Chunks {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let count = self.piece.read(buffer)?;
+            if count > 0 || buffer.is_empty() {
+                return Ok(count);
+            }
+            match self.next() {
+                None => return Ok(0),
+                Some(piece) => self.piece = io::Cursor::new(piece?),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use starling_content::Import;
+
+    use super::*;
+
+    #[test]
+    fn an_archive_round_trips_through_the_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), 1 << 30).unwrap();
+        let bytes: Vec<u8> = (0..3_000_000u32).map(|n| n.to_be_bytes()[2]).collect();
+        let mut import = Import::begin(&store, 0).unwrap();
+        for piece in bytes.chunks(70_000) {
+            import.write_all(piece).unwrap();
+        }
+        let (name, list) = import.finish().unwrap();
+        assert_eq!(list.size(), 3_000_000);
+        assert_eq!(received(&store, &[name]), 3_000_000);
+        let mut read = Vec::new();
+        Chunks::of(store.clone(), name)
+            .read_to_end(&mut read)
+            .unwrap();
+        assert!(read == bytes);
+        let pieces: io::Result<Vec<Vec<u8>>> = Chunks::of(store, name).collect();
+        assert!(pieces.unwrap().concat() == bytes);
+    }
+}

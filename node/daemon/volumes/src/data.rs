@@ -1,0 +1,357 @@
+//! The data of named volumes on this node: a directory for processes, and a volume of the container runtime. Either may
+//! be missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use starling_engine::{VolumeCheck, VolumeContent};
+use starling_exec::Executors;
+use starling_wire::NodeId;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::dirs::{VolumeDirs, inspect};
+
+/// Maximum number of files counted for a volume's size. With more, the size is unknown.
+const COUNTED: usize = 20_000;
+/// Maximum time for the container runtime to list its volumes. A requesting node waits two seconds.
+const LIST_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Maximum time for the check of a volume.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Access to the volumes on this node.
+#[derive(Clone, Debug)]
+pub struct VolumeData {
+    directories: VolumeDirs,
+    executors: Executors,
+    /// The outgoing copies, by volume and target node.
+    transfers: Arc<Mutex<BTreeMap<(String, NodeId), Progress>>>,
+}
+
+/// The progress of an outgoing copy.
+#[derive(Clone, Debug)]
+pub struct Progress {
+    state: watch::Sender<TransferState>,
+    cancelled: watch::Sender<bool>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TransferState {
+    /// Bytes transferred.
+    pub received: u64,
+    /// Total bytes, or 0 if not yet known.
+    pub total: u64,
+    /// The result, once the transfer has finished.
+    pub ended: Option<Result<(), String>>,
+}
+
+impl Progress {
+    pub(crate) fn received(&self, received: u64, total: u64) {
+        self.state
+            .send_modify(|state| (state.received, state.total) = (received, total));
+    }
+
+    pub fn end(&self, problem: Option<String>) {
+        let ended = problem.map_or(Ok(()), Err);
+        self.state.send_modify(|state| state.ended = Some(ended));
+    }
+
+    pub fn cancel(&self) {
+        self.cancelled.send_replace(true);
+    }
+
+    /// Waits until the transfer is cancelled.
+    pub async fn cancelled(&self) {
+        let mut cancelled = self.cancelled.subscribe();
+        // Cannot fail, because `self` owns the sender.
+        let _ = cancelled.wait_for(|cancelled| *cancelled).await;
+    }
+
+    pub fn follow(&self) -> watch::Receiver<TransferState> {
+        self.state.subscribe()
+    }
+}
+
+impl VolumeData {
+    pub fn new(directories: VolumeDirs, executors: Executors) -> Self {
+        Self {
+            directories,
+            executors,
+            transfers: Arc::default(),
+        }
+    }
+
+    fn transfers(&self) -> MutexGuard<'_, BTreeMap<(String, NodeId), Progress>> {
+        self.transfers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Registers an outgoing copy.
+    pub fn begin(&self, volumes: &[String], to: NodeId) -> Progress {
+        let transfer = Progress {
+            state: watch::Sender::default(),
+            cancelled: watch::Sender::default(),
+        };
+        let mut transfers = self.transfers();
+        transfers.retain(|_, transfer| transfer.state.borrow().ended.is_none());
+        transfers.extend(
+            volumes
+                .iter()
+                .map(|name| ((name.clone(), to), transfer.clone())),
+        );
+        transfer
+    }
+
+    /// Aborts the copies of a volume that are in progress.
+    pub fn cancel(&self, volume: &str) {
+        let transfers = self.transfers();
+        let transfers = transfers.iter().filter(|((name, _), _)| name == volume);
+        transfers.for_each(|(_, transfer)| transfer.cancel());
+    }
+
+    /// Inspects the directory or container volume with this name.
+    pub(crate) async fn check(&self, name: &str, in_engine: bool) -> VolumeCheck {
+        let found = timeout(CHECK_TIMEOUT, self.find(name, in_engine)).await;
+        let found = found.unwrap_or_else(|_| Err("the check timed out".to_owned()));
+        VolumeCheck::new(name.to_owned(), in_engine, found)
+    }
+
+    async fn find(&self, name: &str, in_engine: bool) -> Result<Option<VolumeContent>, String> {
+        if !in_engine {
+            let directory = self.directories.path(name);
+            return blocking(move || {
+                inspect(&directory).map_err(|error| format!("{}: {error}", directory.display()))
+            })
+            .await;
+        }
+        let containers = self.executors.containers();
+        if containers.engine().is_none() {
+            return Err("no container runtime is available".to_owned());
+        }
+        let Some(directory) = containers
+            .volume_mountpoint(name)
+            .await
+            .map_err(|error| error.to_string())?
+        else {
+            return Ok(None);
+        };
+        let mut found = None;
+        if containers
+            .is_plain_volume(name)
+            .await
+            .map_err(|error| error.to_string())?
+        {
+            found = blocking(move || Ok(inspect(&directory).ok().flatten())).await?;
+        }
+        // The container runtime's directories may be invisible or unreadable for this daemon.
+        Ok(found.or(Some(VolumeContent::new(None, false))))
+    }
+
+    /// The names of all volume directories and container volumes on this node.
+    pub async fn names(&self) -> Result<BTreeSet<String>, String> {
+        let directories = self.directories.clone();
+        let mut names = blocking(move || directories.names()).await?;
+        // An unresponsive container runtime must not hide the directories.
+        let in_engine = timeout(LIST_TIMEOUT, self.executors.containers().volume_names()).await;
+        names.extend(in_engine.into_iter().flatten().flatten());
+        Ok(names)
+    }
+
+    /// Whether the directory or container volume exists and may have files.
+    pub async fn has_data(&self, name: &str) -> Result<bool, String> {
+        let mut found = vec![self.find(name, false).await?];
+        if self
+            .executors
+            .containers()
+            .volume_mountpoint(name)
+            .await
+            .map_err(|error| error.to_string())?
+            .is_some()
+        {
+            found.push(self.find(name, true).await?);
+        }
+        Ok(found.iter().flatten().any(|found| !found.is_empty))
+    }
+
+    /// Frees a volume's name. Returns the name under which its data is kept, unless it had none.
+    pub(crate) async fn set_aside(
+        &self,
+        name: &str,
+        aside: &str,
+    ) -> Result<Option<String>, String> {
+        if !self.has_data(name).await? {
+            return self.discard(name).await.map(|()| None);
+        }
+        let aside = self.free_name(aside).await?;
+        self.rename(name, &aside).await.map(|()| Some(aside))
+    }
+
+    /// Renames the directory and the container volume. `to` must be unused.
+    pub async fn rename(&self, from: &str, to: &str) -> Result<(), String> {
+        let containers = self.executors.containers();
+        if containers
+            .volume_mountpoint(from)
+            .await
+            .map_err(|error| error.to_string())?
+            .is_some()
+        {
+            containers
+                .rename_volume(from, to)
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        let (directories, from, to) = (self.directories.clone(), from.to_owned(), to.to_owned());
+        blocking(move || directories.rename(&from, &to)).await
+    }
+
+    /// Deletes the directory and the container volume, where they exist.
+    pub async fn discard(&self, name: &str) -> Result<(), String> {
+        // The container volume first, because the runtime may refuse.
+        self.executors
+            .containers()
+            .delete_volume_soon(name)
+            .await
+            .map_err(|error| error.to_string())?;
+        let (directories, name) = (self.directories.clone(), name.to_owned());
+        blocking(move || directories.remove(&name)).await
+    }
+
+    /// The current or latest copy of a volume to a node.
+    pub fn transfer(&self, volume: &str, to: NodeId) -> Option<Progress> {
+        self.transfers().get(&(volume.to_owned(), to)).cloned()
+    }
+
+    /// The directory of a process volume, if it exists.
+    pub(crate) fn directory(&self, name: &str) -> Option<PathBuf> {
+        Some(self.directories.path(name)).filter(|directory| directory.is_dir())
+    }
+
+    /// The approximate size of a volume in bytes, if it can be counted quickly.
+    pub async fn size(&self, name: &str) -> Option<u64> {
+        let engine_folder = self.executors.containers().volume_mountpoint(name).await;
+        let directories = [self.directory(name), engine_folder.ok()?];
+        let counted = tokio::task::spawn_blocking(move || {
+            let mut left = COUNTED;
+            let sizes = directories.into_iter().flatten();
+            sizes.map(|directory| bytes_in(&directory, &mut left)).sum()
+        });
+        counted.await.ok()?
+    }
+
+    /// Deletes a volume and its data. The error is a message for users.
+    pub async fn remove(&self, name: &str) -> Result<(), String> {
+        let containers = self.executors.containers();
+        let in_engine = containers
+            .volume_mountpoint(name)
+            .await
+            .map_err(|error| error.to_string())?
+            .is_some();
+        if !in_engine && !self.directories.path(name).exists() && containers.engine().is_none() {
+            return Err(
+                "it has no directory on this node, and no container runtime is available to check"
+                    .to_owned(),
+            );
+        }
+        self.discard(name).await
+    }
+
+    /// Replaces a process volume with an archive's data. The previous data is renamed to `aside`.
+    pub(crate) async fn replace_dir(
+        &self,
+        name: &str,
+        aside: &str,
+        archive: impl Read + Send + 'static,
+    ) -> Result<(), String> {
+        let (directories, name, aside) =
+            (self.directories.clone(), name.to_owned(), aside.to_owned());
+        blocking(move || directories.replace(&name, &aside, archive)).await
+    }
+
+    /// Replaces a container volume in the same way. Runtimes cannot rename volumes, so the previous data is copied.
+    pub(crate) async fn replace_in_engine(
+        &self,
+        name: &str,
+        aside: &str,
+        archive: BoxStream<'static, io::Result<Vec<u8>>>,
+    ) -> Result<(), String> {
+        let containers = self.executors.containers();
+        match self.find(name, true).await? {
+            Some(found) if found.is_empty => containers
+                .delete_volume_soon(name)
+                .await
+                .map_err(|error| error.to_string())?,
+            Some(_) => containers
+                .rename_volume(name, &self.free_name(aside).await?)
+                .await
+                .map_err(|error| error.to_string())?,
+            None => {}
+        }
+        containers
+            .unpack_volume(name, archive)
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    /// This name, with a numeric suffix if a directory or container volume already uses it.
+    async fn free_name(&self, name: &str) -> Result<String, String> {
+        let numbered = (2..100).map(|number| format!("{name}.{number}"));
+        for name in std::iter::once(name.to_owned()).chain(numbered) {
+            let in_engine = self
+                .executors
+                .containers()
+                .volume_mountpoint(&name)
+                .await
+                .map_err(|error| error.to_string())?;
+            if in_engine.is_none() && !self.directories.path(&name).exists() {
+                return Ok(name);
+            }
+        }
+        Err(format!("too many volumes are named {name}; remove some"))
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| error.to_string())?
+}
+
+/// The total size of the files in a directory. `None` if it is unreadable or has more than `left` entries.
+fn bytes_in(directory: &Path, left: &mut usize) -> Option<u64> {
+    let mut open: Vec<PathBuf> = vec![directory.to_owned()];
+    let mut bytes = 0;
+    while let Some(directory) = open.pop() {
+        for entry in fs::read_dir(&directory).ok()? {
+            let entry = entry.ok()?;
+            *left = left.checked_sub(1)?;
+            match entry.metadata() {
+                Ok(meta) if meta.is_dir() => open.push(entry.path()),
+                Ok(meta) if meta.is_file() => bytes += meta.len(),
+                _ => {}
+            }
+        }
+    }
+    Some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_size_is_unknown_with_too_many_files() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("a")).unwrap();
+        fs::write(dir.path().join("a/b"), "four").unwrap();
+        assert_eq!(bytes_in(dir.path(), &mut 2), Some(4));
+        assert_eq!(bytes_in(dir.path(), &mut 1), None);
+        assert_eq!(bytes_in(&dir.path().join("none"), &mut 1), None);
+    }
+}
