@@ -17,7 +17,6 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 
 use crate::NetError;
-use crate::guard::Stream;
 use crate::stats::Counters;
 
 /// Maximum size of a request, in bytes.
@@ -36,6 +35,26 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const END: u32 = u32::MAX;
 
 const LENGTH: usize = 4;
+
+/// The byte stream of a call.
+#[doc(hidden)]
+pub trait CallIo: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Unpin + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Unpin + 'static> CallIo for T {}
+
+type Stream = Box<dyn CallIo>;
+
+/// Makes a call over the two ends of a simulated stream. The future is the callee's side, and passes the call to `calls`.
+#[doc(hidden)]
+pub async fn call_over(
+    [(from, near), (to, far)]: [(NodeId, Stream); 2],
+    request: Vec<u8>,
+    permit: OwnedSemaphorePermit,
+    calls: mpsc::Sender<IncomingCall>,
+) -> Result<(CallStream, impl Future<Output = ()>), NetError> {
+    let stream = CallStream::begin(near, to, &request, Arc::default()).await?;
+    Ok((stream, serve(far, from, permit, calls, Arc::default())))
+}
 
 /// A call from a peer that is waiting for a response.
 #[derive(Debug)]

@@ -61,6 +61,8 @@ mod upgrade;
 pub use addr::{check_addr, is_relay_addr};
 pub use admission::{AdmissionPolicy, Channel, Rejection, Standing};
 pub use call::{CallBytes, CallReply, CallStream, IncomingCall, MAX_CHUNK, MAX_REQUEST};
+#[doc(hidden)]
+pub use call::{CallIo, call_over};
 pub use config::{NetConfig, NetEvent, PeerStatus, Route};
 pub use dial_back::is_observed_addr;
 pub use error::NetError;

@@ -221,7 +221,7 @@ impl Driver {
         match peer.incoming.clone().try_acquire_owned() {
             Ok(permit) => {
                 let (calls, stats) = (self.calls.clone(), self.stats.clone());
-                tokio::spawn(call::serve(stream, node, permit, calls, stats));
+                tokio::spawn(call::serve(Box::new(stream), node, permit, calls, stats));
             }
             Err(_) => self.stats.calls_refused.add(1),
         }

@@ -213,7 +213,7 @@ impl Net {
             seconds,
         };
         let stream = timeout(CALL_TIMEOUT, open).await.map_err(|_| deadline)??;
-        CallStream::begin(stream, to, &request, self.stats.clone()).await
+        CallStream::begin(Box::new(stream), to, &request, self.stats.clone()).await
     }
 
     /// The counters since the start.

@@ -45,6 +45,27 @@ pub struct Executors {
     groups: Arc<ProcessGroups>,
 }
 
+/// The addresses and ports of a node's tasks. Unlike the executors, it needs no runner.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct TaskNetwork {
+    pub containers: Containers,
+    ports: Arc<DynamicPorts>,
+}
+
+impl TaskNetwork {
+    pub fn open(containers: Containers, dir: &Path) -> Self {
+        let ports = Arc::new(DynamicPorts::open(dir, &containers.running()));
+        Self { containers, ports }
+    }
+
+    pub fn dynamic_port(&self, key: Key, inside: u16, transport: Transport) -> Option<u16> {
+        let mut ports = self.ports.of(key).into_iter();
+        let port = ports.find(|port| (port.inside, port.transport) == (inside, transport))?;
+        Some(port.host)
+    }
+}
+
 /// The task events of both executors.
 #[derive(Debug)]
 pub struct ExecEvents {
@@ -207,9 +228,15 @@ impl Executors {
         inside: u16,
         transport: Transport,
     ) -> Option<u16> {
-        let mut ports = self.ports.of(key).into_iter();
-        let port = ports.find(|port| (port.inside, port.transport) == (inside, transport))?;
-        Some(port.host)
+        self.network().dynamic_port(key, inside, transport)
+    }
+
+    #[doc(hidden)]
+    pub fn network(&self) -> TaskNetwork {
+        TaskNetwork {
+            containers: self.containers.clone(),
+            ports: Arc::clone(&self.ports),
+        }
     }
 
     /// The current container runtime. Changes are reported as

@@ -21,7 +21,7 @@ pub use containers::{
 };
 pub use devices::{Declaration, DeclarationError, Devices};
 pub use error::{CommandError, RuntimeError};
-pub use executors::{ExecEvents, Executors};
+pub use executors::{ExecEvents, Executors, TaskNetwork};
 pub use freeze::{FreezeError, Frozen};
 pub use starling_runner::{
     Allocation, CommandOutput, Dialogue, ExecConfig, ExecError, ExecEvent, Executor, InsideError,

@@ -168,7 +168,7 @@ impl NodeService {
         let ended = async move {
             let key = (task, epoch);
             let code = match port {
-                Some(port) => match port.address(&executors, key).await {
+                Some(port) => match port.address(&executors.network(), key).await {
                     Ok(at) => forward_port(at, dialogue)
                         .await
                         .map_err(|error| error.to_string()),

@@ -67,7 +67,7 @@ impl NodeService {
     pub fn for_ingress(&self) -> LocalNode {
         LocalNode {
             handle: self.handle.clone(),
-            net: self.net.clone(),
+            net: Arc::new(self.net.clone()),
             clock: self.clock,
             services: self.services.clone(),
             secrets: self.secrets.clone(),

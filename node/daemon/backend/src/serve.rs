@@ -15,6 +15,7 @@ use starling_http::JobRef;
 use starling_net::{CallReply, IncomingCall};
 use starling_peer::call::{self, Call};
 use starling_peer::content::ContentRequest;
+use starling_peer::reply::{respond, respond_with_stream, send};
 use starling_peer::{PeerRequest, VolumeRequest};
 use starling_trust::members::{Access, Permit};
 use starling_views::partitions::{self, PartitionReport};
@@ -31,8 +32,6 @@ use crate::offers::offers;
 const MAX_REQUEST: usize = 64 * 1024;
 /// Time for which a request is left unanswered during an injected fault.
 const FAULT_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum size of a response chunk in bytes.
-const PIECE: usize = 256 * 1024;
 
 /// Serves calls until the channel closes. Each runs in its own Tokio task; the network layer limits their number.
 pub fn serve(
@@ -300,41 +299,6 @@ async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
         | PeerRequest::Secret(_)
         | PeerRequest::Batch(..) => {}
     }
-}
-
-/// Sends a complete response.
-async fn respond<C: Call<Reply: serde::Serialize>>(
-    reply: CallReply,
-    answer: &Result<C::Reply, ApiError>,
-) {
-    send(reply, &C::reply(answer)).await;
-}
-
-async fn send(mut reply: CallReply, bytes: &[u8]) {
-    for piece in bytes.chunks(PIECE) {
-        if reply.send(piece.to_vec()).await.is_err() {
-            return;
-        }
-    }
-    let _ = reply.finish().await;
-}
-
-/// Streams a response until it ends or the caller disconnects.
-async fn respond_with_stream<C: Call<Reply = ItemStream<T>>, T: serde::Serialize>(
-    mut reply: CallReply,
-    mut stream: C::Reply,
-) {
-    loop {
-        let item = tokio::select! {
-            item = stream.next() => item,
-            () = reply.caller_gone() => return,
-        };
-        let Some(item) = item else { break };
-        if reply.send(codec::encode(&item)).await.is_err() {
-            return;
-        }
-    }
-    let _ = reply.finish().await;
 }
 
 impl NodeService {

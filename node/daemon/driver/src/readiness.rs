@@ -321,7 +321,7 @@ impl Probe {
                 .map_err(|error| error.to_string());
         }
         let at = port
-            .address(&self.executors, self.key)
+            .address(&self.executors.network(), self.key)
             .await
             .map_err(|error| error.to_string())?;
         let stream = port.connect(at, None).await;

@@ -67,7 +67,7 @@ pub async fn scrape(engine: Handle, executors: Executors, events: mpsc::Sender<E
             false => SCRAPE_INTERVAL,
         };
         let read = stream::iter(due).map(|(key, counter)| async move {
-            let at = counter.port.address(executors, key).await.ok()?;
+            let at = counter.port.address(&executors.network(), key).await.ok()?;
             Some((key, read(at, &counter.metric).await?, counter.is_absolute))
         });
         let mut read = read.buffer_unordered(MAX_CONCURRENT);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use starling_api::{ApiError, codes};
 use starling_net::CallReply;
 use starling_peer::call::{self, Call};
+use starling_peer::reply::send;
 use starling_peer::{IngressRequest, ask};
 use starling_wire::{NodeId, codec};
 use tokio::time::timeout;
@@ -25,7 +26,7 @@ impl Ingress {
         local: &LocalNode,
         from: NodeId,
         request: IngressRequest,
-        mut reply: CallReply,
+        reply: CallReply,
     ) {
         let nodes = local.handle.read(ingress_nodes).await;
         let is_admin = local.handle.roster().borrow().is_admin(&from);
@@ -57,10 +58,7 @@ impl Ingress {
                 ))
             }
         };
-        // The caller may have disconnected.
-        if reply.send(bytes).await.is_ok() {
-            let _ = reply.finish().await;
-        }
+        send(reply, &bytes).await;
     }
 
     /// The response to a challenge that is pending on this or another node.
@@ -79,7 +77,7 @@ impl Ingress {
         let request = call::Challenge(token.to_owned());
         let asked = others.into_iter().map(|node| {
             let request = &request;
-            async move { ask(&local.net, node, request).await.ok().flatten() }
+            async move { ask(&*local.net, node, request).await.ok().flatten() }
         });
         futures::future::join_all(asked)
             .await

@@ -56,7 +56,7 @@ pub(crate) struct CertificateManager {
 }
 
 impl CertificateManager {
-    /// Reads the user's directory, so that its certificates are there for the first client.
+    /// Reads the stored and the user's certificates, so that they are there for the first client.
     pub(crate) fn new(
         ingress: Ingress,
         local: LocalNode,
@@ -65,6 +65,9 @@ impl CertificateManager {
         authority: Option<Authority>,
     ) -> Self {
         let certificates = ingress.certificates();
+        for (host, certificate) in dir.load() {
+            certificates.add_ordered(host, certificate);
+        }
         let own = own.map(|path| {
             let contents = OwnCertificates::read(&path, &OwnCertificates::default());
             certificates.set_own(contents.certificates());
@@ -146,7 +149,7 @@ impl CertificateManager {
     /// Adopts the certificates of other nodes that were issued later than the local ones. The expiry does not decide,
     /// because the successor of a revoked certificate may have a shorter lifetime.
     async fn fetch_from(&mut self, others: &[NodeId], hosts: &BTreeSet<String>) {
-        let (certificates, net) = (self.ingress.certificates(), &self.local.net);
+        let (certificates, net) = (self.ingress.certificates(), &*self.local.net);
         for node in others {
             let request = call::Certificates;
             let theirs = ask(net, *node, &request).await;
@@ -291,7 +294,7 @@ async fn abilities(local: &LocalNode, me: NodeId, nodes: &[NodeId]) -> Vec<(Node
         if node == me {
             return (node, Some(true));
         }
-        (node, ask(&local.net, node, request).await.ok())
+        (node, ask(&*local.net, node, request).await.ok())
     });
     join_all(queries).await
 }

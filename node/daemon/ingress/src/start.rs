@@ -145,9 +145,6 @@ impl IngressListeners {
         let path = data.join(CERTIFICATE_DIR);
         let dir = CertificateDir::open(path.clone(), key);
         let dir = dir.map_err(|source| OpenError::Directory { path, source })?;
-        for (host, certificate) in dir.load() {
-            ingress.certificates().add_ordered(host, certificate);
-        }
         let certificates = Arc::new(ingress.certificates().clone());
         let tls = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()

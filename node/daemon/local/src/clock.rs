@@ -24,6 +24,8 @@ const MAX_DRIFT_SECS: i64 = 60;
 pub struct Clock {
     /// Boot time, since 1970.
     booted: Duration,
+    /// In a simulation, the boot on Tokio's clock.
+    simulated: Option<tokio::time::Instant>,
 }
 
 impl Clock {
@@ -35,15 +37,25 @@ impl Clock {
             .unwrap_or_default();
         let booted = wall.saturating_sub(since_boot());
         let Ok(boot) = fs::read_to_string(BOOT_ID_PATH) else {
-            return Self { booted };
+            return Self {
+                booted,
+                simulated: None,
+            };
         };
         Self {
             booted: load_or_record_boot_time(&dir.join(BOOT_FILE), boot.trim(), booted),
+            simulated: None,
         }
     }
 
+    /// A clock that starts at `booted` and follows Tokio's, which a test can pause.
+    pub fn simulated(booted: Duration) -> Self {
+        let simulated = Some(tokio::time::Instant::now());
+        Self { booted, simulated }
+    }
+
     pub fn now(&self) -> Time {
-        Time::ZERO + self.booted + since_boot()
+        Time::ZERO + self.booted + self.simulated.map_or_else(since_boot, |it| it.elapsed())
     }
 
     /// Seconds by which the wall clock has been set ahead of this clock. Negative if it was set back.
@@ -59,6 +71,9 @@ impl Clock {
 
     /// The conversion from this clock to the current wall clock.
     pub fn dates(&self) -> Dates {
+        if self.simulated.is_some() {
+            return Dates::default();
+        }
         let wall = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();

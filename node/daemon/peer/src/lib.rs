@@ -10,6 +10,7 @@ pub mod caller;
 pub mod content;
 pub mod faults;
 pub mod logs;
+pub mod reply;
 pub mod secrets;
 
 use std::time::Duration;
@@ -21,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use starling_api::{
     ApiError, Change, ExecInput, ExecRequest, ItemStream, NodeRef, OfferQuery, codes,
 };
-use starling_net::{CallStream, Net};
+use starling_net::{CallStream, Net, NetError};
 use starling_wire::trust::InviteProof;
 use starling_wire::{Epoch, JobId, JobSpec, NodeId, Sizing, TaskId, codec};
 use tokio::time::timeout;
@@ -263,9 +264,28 @@ impl PeerRequest {
     }
 }
 
+/// The other daemons, as one node calls them.
+pub trait Peers: Send + Sync {
+    /// The calling node.
+    fn node(&self) -> NodeId;
+
+    /// See [`Net::call`].
+    fn call(&self, to: NodeId, request: Vec<u8>) -> BoxFuture<'_, Result<CallStream, NetError>>;
+}
+
+impl Peers for Net {
+    fn node(&self) -> NodeId {
+        self.node()
+    }
+
+    fn call(&self, to: NodeId, request: Vec<u8>) -> BoxFuture<'_, Result<CallStream, NetError>> {
+        Box::pin(self.call(to, request))
+    }
+}
+
 /// Sends a request to a node and reads the complete response.
 pub async fn ask<T: DeserializeOwned>(
-    net: &Net,
+    net: &dyn Peers,
     node: NodeId,
     call: &impl Call<Reply = T>,
 ) -> Result<T, ApiError> {
@@ -279,7 +299,7 @@ pub async fn ask<T: DeserializeOwned>(
 }
 
 async fn ask_once<T: DeserializeOwned>(
-    net: &Net,
+    net: &dyn Peers,
     node: NodeId,
     request: &PeerRequest,
 ) -> Result<T, ApiError> {
@@ -289,7 +309,7 @@ async fn ask_once<T: DeserializeOwned>(
 }
 
 fn response<'f>(
-    net: &'f Net,
+    net: &'f dyn Peers,
     node: NodeId,
     request: &'f PeerRequest,
 ) -> BoxFuture<'f, Result<Vec<u8>, ApiError>> {
@@ -316,7 +336,7 @@ fn response<'f>(
 
 /// Sends a request whose response is a stream of items.
 pub async fn subscribe<T: DeserializeOwned + Send + 'static>(
-    net: &Net,
+    net: &dyn Peers,
     node: NodeId,
     call: &impl Call<Reply = ItemStream<T>>,
 ) -> Result<ItemStream<T>, ApiError> {
@@ -326,7 +346,7 @@ pub async fn subscribe<T: DeserializeOwned + Send + 'static>(
 
 /// Sends a request whose response has its own framing.
 pub fn open<'f>(
-    net: &'f Net,
+    net: &'f dyn Peers,
     node: NodeId,
     request: &'f PeerRequest,
 ) -> BoxFuture<'f, Result<CallStream, ApiError>> {

@@ -39,7 +39,7 @@ use starling_api::ApiError;
 use starling_engine::Engine;
 use starling_local::clock::Clock;
 use starling_local::handle::Handle;
-use starling_net::Net;
+use starling_peer::Peers;
 use starling_peer::call::Call;
 use starling_peer::secrets::SecretCall;
 use starling_placement::Capability;
@@ -68,7 +68,7 @@ pub struct Parts {
     pub me: NodeId,
     pub key: SealingKey,
     pub handle: Handle,
-    pub net: Net,
+    pub net: Arc<dyn Peers>,
     pub clock: Clock,
     pub audit: Audit,
 }
@@ -142,7 +142,7 @@ impl Secrets {
         call: &impl Call<Request = SecretCall, Reply = T>,
     ) -> Result<T, ApiError> {
         if node != self.0.node.me {
-            return starling_peer::ask(&self.0.node.net, node, call).await;
+            return starling_peer::ask(&*self.0.node.net, node, call).await;
         }
         let response = self.answer(node, call.request()).await;
         codec::decode_shared(&response, response.len())

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use starling_engine::sizing::Traffic;
-use starling_exec::Executors;
+use starling_exec::TaskNetwork;
 use starling_local::handle::Handle;
-use starling_net::Net;
+use starling_peer::Peers;
 use starling_peer::caller::Caller;
 use starling_wire::{JobId, NodeId};
 use tokio::sync::{OnceCell, watch};
@@ -50,7 +50,7 @@ pub struct Directory {
 
 struct Shared {
     me: NodeId,
-    net: Net,
+    net: Arc<dyn Peers>,
     engine: Handle,
     local: LocalEndpoints,
     inbound: ConnectionLimit,
@@ -107,12 +107,12 @@ fn located<'a>(
 
 impl Directory {
     /// Creates a directory without subscriptions, and the future that keeps it up to date.
-    pub(crate) fn new(
-        net: Net,
+    pub fn new(
+        net: Arc<dyn Peers>,
         engine: Handle,
-        executors: Executors,
+        network: TaskNetwork,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        let local = LocalEndpoints::new(executors);
+        let local = LocalEndpoints::new(network);
         let shared = Shared {
             me: net.node(),
             net,
@@ -414,8 +414,8 @@ impl Directory {
         self.shared.me
     }
 
-    pub(crate) fn net(&self) -> &Net {
-        &self.shared.net
+    pub(crate) fn net(&self) -> &dyn Peers {
+        &*self.shared.net
     }
 
     pub(crate) fn engine(&self) -> &Handle {

@@ -68,7 +68,7 @@ use proxies::Proxies;
 pub use routes::{JobRoutes, RouteTable};
 use starling_exec::Executors;
 use starling_local::handle::Handle;
-use starling_net::Net;
+use starling_peer::Peers;
 pub use wait::{Wait, WaitError};
 
 /// How long sockets of the previous daemon stay open without a user. The container runtime may be slow to respond.
@@ -77,7 +77,7 @@ const INHERIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Starts service discovery. Returns the directory, the proxies for processes, the descriptors that survive a reload,
 /// and the future that keeps them up to date. With `for_machine`, programs that are not tasks can resolve names too.
 pub fn begin(
-    net: Net,
+    net: Arc<dyn Peers>,
     engine: Handle,
     executors: &Executors,
     data_dir: &Path,
@@ -88,7 +88,7 @@ pub fn begin(
     Handover,
     impl Future<Output = ()> + Send + 'static,
 ) {
-    let (directory, watched) = Directory::new(net, engine, executors.clone());
+    let (directory, watched) = Directory::new(net, engine, executors.network());
     let handover = Handover::inherit(std::io::stdin());
     proxy::resume(&handover, &directory);
     let proxies = Proxies::new(directory.clone(), handover.clone(), data_dir);

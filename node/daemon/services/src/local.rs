@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use starling_engine::{Engine, JobState};
-use starling_exec::{Executors, shared_networks};
+use starling_exec::{TaskNetwork, shared_networks};
 use starling_peer::caller::Caller;
 use starling_wire::{Epoch, JobId, JobSpec, TaskId, Transport};
 use tokio::net::{TcpStream, UdpSocket};
@@ -80,7 +80,7 @@ pub(crate) struct LocalEndpoints {
     ready: watch::Sender<Option<Arc<Ready>>>,
     /// Signals a new subscriber.
     asked: Arc<Notify>,
-    executors: Executors,
+    network: TaskNetwork,
     /// The cached address of each port.
     addresses: Arc<Mutex<BTreeMap<(Key, PortId), SocketAddr>>>,
     /// The addresses of containers in all their networks, fetched on demand.
@@ -88,11 +88,11 @@ pub(crate) struct LocalEndpoints {
 }
 
 impl LocalEndpoints {
-    pub(crate) fn new(executors: Executors) -> Self {
+    pub(crate) fn new(network: TaskNetwork) -> Self {
         Self {
             ready: watch::Sender::new(None),
             asked: Arc::default(),
-            executors,
+            network,
             addresses: Arc::default(),
             own_addresses: Arc::default(),
         }
@@ -172,7 +172,7 @@ impl LocalEndpoints {
             let key = endpoint.key();
             for (inside, at) in &mut endpoint.led {
                 if at.port() == 0 && *inside != CLOSED_PORT {
-                    let port = |port| self.executors.dynamic_port(key, port, Transport::Tcp);
+                    let port = |port| self.network.dynamic_port(key, port, Transport::Tcp);
                     at.set_port(port(*inside).or_else(|| port(0)).unwrap_or(0));
                 }
             }
@@ -215,8 +215,8 @@ impl LocalEndpoints {
 
     /// The ports of a container that others can reach.
     async fn ports_of(&self, key: Key) -> BTreeSet<PortId> {
-        let tcp = self.executors.ports_of(key).await.into_iter();
-        let udp = self.executors.udp_ports_of(key).await.into_iter();
+        let tcp = self.network.containers.ports_of(key).await.into_iter();
+        let udp = self.network.containers.udp_ports_of(key).await.into_iter();
         let tcp = tcp.map(|port| (Transport::Tcp, port));
         tcp.chain(udp.map(|port| (Transport::Udp, port))).collect()
     }
@@ -256,7 +256,7 @@ impl LocalEndpoints {
         if identify().is_none() && keys().any(is_wanted) {
             let unknown = keys().filter(|key| !self.own_addresses().contains_key(key));
             let inspect = unknown.map(async |key| {
-                let addresses = self.executors.containers().addresses_of(key).await;
+                let addresses = self.network.containers.addresses_of(key).await;
                 if !addresses.is_empty() {
                     self.own_addresses().insert(key, addresses);
                 }
@@ -322,7 +322,7 @@ impl LocalEndpoints {
         let at = match known {
             Some(at) => at,
             None => channel
-                .address(&self.executors, key)
+                .address(&self.network, key)
                 .await
                 .map_err(|error| error.to_string())?,
         };

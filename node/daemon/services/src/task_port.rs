@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use starling_exec::Executors;
+use starling_exec::TaskNetwork;
 use starling_peer::caller::{Caller, header};
 use starling_wire::{Epoch, JobSpec, TaskId, Transport};
 use tokio::io::AsyncWriteExt as _;
@@ -86,17 +86,17 @@ impl Port {
     /// The address at which this node reaches the port.
     pub async fn address(
         self,
-        executors: &Executors,
+        network: &TaskNetwork,
         key: (TaskId, Epoch),
     ) -> Result<SocketAddr, PortError> {
         match self.at {
             At::Node(at) => Ok(at),
             At::Dynamic(address, inside, transport) => {
-                let port = executors.dynamic_port(key, inside, transport);
+                let port = network.dynamic_port(key, inside, transport);
                 Ok((address, port.ok_or(PortError::NotAssigned)?).into())
             }
             At::Inside(port) => {
-                let address = executors.address_of(key).await;
+                let address = network.containers.address_of(key).await;
                 let address = address.ok_or(PortError::NotPublished(port))?;
                 Ok(SocketAddr::new(address, port))
             }
@@ -116,7 +116,7 @@ impl Port {
 }
 
 /// The address at which other machines reach a task's port, if any. An unspecified IP address means all of the node's
-/// addresses. Port 0 means the task's [`Executors::dynamic_port`].
+/// addresses. Port 0 means the task's [`TaskNetwork::dynamic_port`].
 pub fn from_outside(spec: &JobSpec, port: u16) -> Option<SocketAddr> {
     let mut mapping = spec.ports().iter();
     let mapping =

@@ -1,6 +1,7 @@
 //! The parts of a running daemon: they start together, run until the node leaves, and stop in order.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::SeedableRng;
@@ -95,7 +96,7 @@ pub(super) async fn run(
     let (journal, stored) = Journal::new(store, memory);
     let (join, joining) = watch::channel(JoinState::default());
     let (directory, for_processes, handover, watched) = services::begin(
-        net.clone(),
+        Arc::new(net.clone()),
         handle.clone(),
         &executor,
         data.path(),
@@ -106,7 +107,7 @@ pub(super) async fn run(
         me: engine.gossip().me(),
         key: SealingKey::from_seed(&admission.key),
         handle: handle.clone(),
-        net: net.clone(),
+        net: Arc::new(net.clone()),
         clock,
         audit: audit.clone(),
     };
@@ -116,7 +117,7 @@ pub(super) async fn run(
         &data.path().join("results"),
         executor.containers().clone(),
         handle.clone(),
-        net.clone(),
+        Arc::new(net.clone()),
         (me.clone(), clock),
         (args.transfer_rate, timeouts.fetch, rules.images()),
     );

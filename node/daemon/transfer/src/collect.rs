@@ -61,7 +61,7 @@ impl Contents {
         }
         let request = call::KeepResults(task, epoch, content);
         for node in nodes {
-            match timeout(WAIT_TIMEOUT, ask(&self.shared.net, node, &request)).await {
+            match timeout(WAIT_TIMEOUT, ask(&*self.shared.net, node, &request)).await {
                 Ok(Err(error)) => tracing::debug!(%task, %error, "cannot copy the output files"),
                 Ok(Ok(())) | Err(_) => return,
             }
@@ -95,7 +95,7 @@ impl Contents {
         tasks: &[TaskView],
     ) -> Result<Vec<TaskResults>, ApiError> {
         let search = Search {
-            net: &self.shared.net,
+            net: &*self.shared.net,
             me: self.shared.me.id.parse().map_err(unavailable)?,
             local: &self.shared.results,
             others: self.holders(None).await,
@@ -108,7 +108,7 @@ impl Contents {
         let mut nodes = self.holders(None).await;
         nodes.sort_by_key(|other| *other != node);
         for node in nodes.into_iter().take(MAX_ASKED) {
-            if let Some(bytes) = read_part(&self.shared.net, node, part).await {
+            if let Some(bytes) = read_part(&*self.shared.net, node, part).await {
                 return Ok(bytes);
             }
         }

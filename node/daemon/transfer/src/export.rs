@@ -280,7 +280,7 @@ impl Contents {
         let asked = holders.map(|holder| async move {
             let request = PeerRequest::Content(ContentRequest::Have(wanted.clone()));
             let asked = async {
-                let mut stream = open(&self.shared.net, holder, &request).await.ok()?;
+                let mut stream = open(&*self.shared.net, holder, &request).await.ok()?;
                 let answer = stream.next().await?.ok()?;
                 codec::decode_shared::<Option<Offer>>(&answer, MAX_RESPONSE).ok()
             };
@@ -301,7 +301,7 @@ impl Contents {
             id: offer.id.clone(),
         };
         let request = PeerRequest::Content(request);
-        let asked = open(&self.shared.net, holder, &request).await;
+        let asked = open(&*self.shared.net, holder, &request).await;
         let mut stream = asked.map_err(|error| ExportError::Silent(error.message))?;
         let silent = |left: HolderError| ExportError::Silent(left.to_string());
         while let Some(piece) = next(&mut stream).await.map_err(silent)? {

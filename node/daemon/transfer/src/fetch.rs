@@ -369,7 +369,7 @@ impl Contents {
         holder: NodeId,
         request: ContentRequest,
     ) -> Result<CallStream, HolderError> {
-        let asked = open(&self.shared.net, holder, &PeerRequest::Content(request)).await;
+        let asked = open(&*self.shared.net, holder, &PeerRequest::Content(request)).await;
         asked.map_err(|error| HolderError::Holder(error.message))
     }
 

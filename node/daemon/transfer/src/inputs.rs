@@ -137,7 +137,7 @@ impl Contents {
         &'a self,
         request: &'a impl Call<Reply = T>,
     ) -> stream::FuturesUnordered<impl Future<Output = (NodeId, T)> + 'a> {
-        let net = &self.shared.net;
+        let net = &*self.shared.net;
         let answer =
             |node| async move { (node, ask(net, node, request).await.unwrap_or_default()) };
         self.holders(None).await.into_iter().map(answer).collect()

@@ -42,7 +42,7 @@ use starling_content::{ResultStore, Store};
 use starling_exec::Containers;
 use starling_local::clock::Clock;
 use starling_local::handle::Handle;
-use starling_net::Net;
+use starling_peer::Peers;
 use starling_wire::{Digest, JobId, NodeId};
 use tokio::sync::Semaphore;
 
@@ -72,7 +72,7 @@ pub struct Contents {
 struct Shared {
     store: Store,
     handle: Handle,
-    net: Net,
+    net: Arc<dyn Peers>,
     me: NodeRef,
     clock: Clock,
     rate_limit: RateLimit,
@@ -103,7 +103,7 @@ impl Contents {
         results: &Path,
         containers: Containers,
         handle: Handle,
-        net: Net,
+        net: Arc<dyn Peers>,
         (me, clock): (NodeRef, Clock),
         (rate, fetch_timeout, images): (Option<u64>, Duration, ImageDirs),
     ) -> io::Result<Self> {

@@ -6,10 +6,9 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use starling_api::{ApiError, TaskResults, TaskView, codes};
 use starling_content::{CHUNK, MAX_LIST, Part, ResultStore, Results};
-use starling_net::Net;
-use starling_peer::call;
 use starling_peer::content::{ContentRequest, READ_TIMEOUT};
 use starling_peer::{PeerRequest, ask, open};
+use starling_peer::{Peers, call};
 use starling_wire::{JobId, NodeId, TaskId};
 use tokio::time::timeout;
 
@@ -18,7 +17,7 @@ pub(crate) const PAGE: usize = 5000;
 
 /// A search for output files.
 pub(crate) struct Search<'a> {
-    pub net: &'a Net,
+    pub net: &'a dyn Peers,
     pub me: NodeId,
     /// The records of this node.
     pub local: &'a ResultStore,
@@ -129,7 +128,7 @@ impl<'a> Page<'a> {
 }
 
 /// Reads and verifies a part of a content. Returns `None` if the node lacks it or does not respond.
-pub(crate) async fn read_part(net: &Net, node: NodeId, part: Part) -> Option<Vec<u8>> {
+pub(crate) async fn read_part(net: &dyn Peers, node: NodeId, part: Part) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     // The node's upload budget may end a response early.
     loop {

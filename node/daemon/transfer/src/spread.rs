@@ -99,7 +99,7 @@ impl Contents {
     /// Asks an owner to fetch a job's files, and returns whether it succeeded.
     pub async fn has(&self, owner: NodeId, job: JobId) -> bool {
         let request = PeerRequest::Content(ContentRequest::Hold(job));
-        let Ok(mut stream) = open(&self.shared.net, owner, &request).await else {
+        let Ok(mut stream) = open(&*self.shared.net, owner, &request).await else {
             return false;
         };
         let mut answer = Vec::new();

@@ -148,7 +148,8 @@ impl Containers {
     }
 
     /// An address at which the node can reach the container's ports, if there is one.
-    pub(crate) async fn address_of(&self, key: Key) -> Option<IpAddr> {
+    #[doc(hidden)]
+    pub async fn address_of(&self, key: Key) -> Option<IpAddr> {
         self.addresses_of(key).await.first().copied()
     }
 
@@ -167,13 +168,15 @@ impl Containers {
     }
 
     /// The TCP ports on which a container listens, or the ports that its image exposes if its sockets are not visible.
-    pub(crate) async fn ports_of(&self, key: Key) -> BTreeSet<u16> {
+    #[doc(hidden)]
+    pub async fn ports_of(&self, key: Key) -> BTreeSet<u16> {
         self.seen_or_exposed(key, listening::tcp_ports, "/tcp")
             .await
     }
 
     /// Like `ports_of`, for UDP.
-    pub(crate) async fn udp_ports_of(&self, key: Key) -> BTreeSet<u16> {
+    #[doc(hidden)]
+    pub async fn udp_ports_of(&self, key: Key) -> BTreeSet<u16> {
         self.seen_or_exposed(key, listening::udp_ports, "/udp")
             .await
     }

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use instant_acme::CertificateIdentifier;
 use starling_api::EventKind;
 use starling_views::presence::span;
 use tokio_util::task::AbortOnDropHandle;
@@ -30,7 +32,13 @@ enum Outcome {
 /// An event to publish.
 pub(super) type Report = (EventKind, String);
 
+/// Orders a certificate for a host, as the successor of another.
+type Issue = dyn Fn(String, Option<CertificateIdentifier<'static>>) -> Issuing + Send + Sync;
+type Issuing = BoxFuture<'static, Result<Certificate, OrderError>>;
+
 pub(super) struct Orders {
+    /// A simulation replaces the CA here.
+    pub(super) issue: Box<Issue>,
     authority: Authority,
     certificates: Certificates,
     tries: BTreeMap<String, FailedOrders>,
@@ -50,7 +58,9 @@ impl Orders {
         let tries = authority.dir.read(FAILED_ORDERS_FILE);
         let tries = tries.and_then(|text| serde_json::from_str(&text).ok());
         certificates.set_can_order(true);
+        let issuer = authority.clone();
         Self {
+            issue: Box::new(move |host, replaces| issuer.clone().order(host, replaces).boxed()),
             authority,
             certificates,
             tries: tries.unwrap_or_default(),
@@ -96,7 +106,7 @@ impl Orders {
         let current = self.certificates.ordered_for(&host);
         let current = current.filter(|it| self.renewal(&host, it.validity).is_suggested());
         let replaces = current.and_then(|it| it.id.clone());
-        let order = self.authority.clone().order(host.clone(), replaces);
+        let order = (self.issue)(host.clone(), replaces);
         self.spawn(order.map(|result| Outcome::Order(host, result)));
     }
 
