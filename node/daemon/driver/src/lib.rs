@@ -9,7 +9,6 @@ pub mod conditions;
 mod decisions;
 pub mod driver;
 pub mod faults;
-pub(crate) mod http_get;
 mod journal;
 pub mod launch;
 pub mod links;

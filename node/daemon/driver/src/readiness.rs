@@ -15,8 +15,6 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::http_get;
-
 /// Interval between updates of the task list, with and without checked tasks.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
 /// Minimum interval between those updates, however many tasks start and end.
@@ -329,7 +327,7 @@ impl Probe {
         if path.is_empty() {
             return Ok(());
         }
-        match http_get::get(stream, path, MAX_RESPONSE).await {
+        match starling_outbound::get(stream, path, MAX_RESPONSE).await {
             Some((status, _)) if status.is_success() || status.is_redirection() => Ok(()),
             Some((status, _)) => Err(format!("GET {path} returned {status}")),
             None => Err(format!("GET {path} got no valid response")),

@@ -17,8 +17,6 @@ use starling_wire::{Epoch, Metric, TaskId};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
-use super::http_get;
-
 /// Interval between readings, except for jobs with a target.
 const SCRAPE_INTERVAL: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -139,7 +137,7 @@ async fn read(at: SocketAddr, metric: &Metric) -> Option<f64> {
 
 async fn fetch(at: SocketAddr, metric: &Metric) -> Option<String> {
     let stream = TcpStream::connect(at).await.ok()?;
-    let (status, body) = http_get::get(stream, metric.path(), MAX_RESPONSE).await?;
+    let (status, body) = starling_outbound::get(stream, metric.path(), MAX_RESPONSE).await?;
     let fine = status == StatusCode::OK;
     fine.then(|| String::from_utf8_lossy(&body).into_owned())
 }

@@ -111,7 +111,7 @@ impl Authority {
             is_for_all_hosts,
             retry_after,
         };
-        let web = Web::new().map_err(|error| failure(error, true, 0))?;
+        let web = Web::default();
         let mut is_received = false;
         let order = async {
             let mut created = create(&self.account(&web).await?, &host, replaces.clone()).await;

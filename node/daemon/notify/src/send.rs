@@ -128,11 +128,11 @@ pub(crate) enum SendError {
     #[error("{0}")]
     Command(String),
     #[error(transparent)]
-    Post(#[from] starling_outbound::PostError),
+    Post(#[from] starling_outbound::HttpError),
 }
 
 impl SendError {
-    /// See [`starling_outbound::PostError::retry_after`]. A command is not repeated, because it may have had an effect.
+    /// See [`starling_outbound::HttpError::retry_after`]. A command is not repeated, because it may have had an effect.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Command(_) => None,

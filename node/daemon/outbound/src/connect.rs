@@ -15,12 +15,12 @@ use rustls::crypto::ring;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use tower_service::Service;
 
-use super::{PostError, is_https};
+use super::{HttpError, is_https};
 
 /// The port of an HTTP or SOCKS proxy whose URL has none, as in curl.
 const DEFAULT_PROXY_PORT: u16 = 1080;
 
-type BoxError = Box<dyn Error + Send + Sync>;
+pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 type Connecting = BoxFuture<'static, Result<Box<dyn Stream>, BoxError>>;
 
 pub(crate) trait Stream: Read + Write + Unpin + Send {}
@@ -28,24 +28,24 @@ pub(crate) trait Stream: Read + Write + Unpin + Send {}
 impl<T: Read + Write + Unpin + Send> Stream for T {}
 
 /// A TLS configuration that trusts the system's certificates. Reads files.
-pub(crate) fn system_tls() -> Result<ClientConfig, PostError> {
+pub(crate) fn system_tls() -> Result<ClientConfig, HttpError> {
     let builder = tls_builder()?.with_native_roots();
     Ok(builder
-        .map_err(PostError::NoCertificates)?
+        .map_err(HttpError::NoCertificates)?
         .with_no_client_auth())
 }
 
 /// A TLS configuration that trusts no server, for connections without TLS.
-pub(crate) fn no_tls() -> Result<ClientConfig, PostError> {
+pub(crate) fn no_tls() -> Result<ClientConfig, HttpError> {
     Ok(tls_builder()?
         .with_root_certificates(RootCertStore::empty())
         .with_no_client_auth())
 }
 
-pub(crate) fn tls_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, PostError> {
+pub(crate) fn tls_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, HttpError> {
     ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
-        .map_err(PostError::Tls)
+        .map_err(HttpError::Tls)
 }
 
 /// Whether the proxy forwards requests to `origin` instead of opening a tunnel.
@@ -58,7 +58,7 @@ pub(crate) async fn open(
     origin: Uri,
     proxy: Option<Intercept>,
     tls: ClientConfig,
-) -> Result<Box<dyn Stream>, PostError> {
+) -> Result<Box<dyn Stream>, HttpError> {
     let host = origin.host().unwrap_or_default().to_owned();
     let proxied = proxy.is_some();
     route(origin, proxy, Arc::new(tls)).await.map_err(|error| {
@@ -66,7 +66,7 @@ pub(crate) async fn open(
         let causes: Vec<String> = chain.map(ToString::to_string).collect();
         // Certificate errors quote the host name.
         let cause = causes.join(": ").replace(&format!("\"{host}\""), "<host>");
-        PostError::Connect { proxied, cause }
+        HttpError::Connect { proxied, cause }
     })
 }
 

@@ -1,4 +1,4 @@
-//! HTTP POST requests for webhooks and traces.
+//! The daemon's HTTP client, for webhooks, traces, certificate authorities and checks of tasks.
 //!
 //! The URL of a webhook is a secret, so errors contain no part of it.
 
@@ -17,31 +17,33 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use data_encoding::BASE64;
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper::header::{
     AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT,
 };
-use hyper::{Request, StatusCode, Uri};
+use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
+use tokio::net::TcpStream;
 
 /// The header of a JSON body.
 pub const JSON: (&str, &str) = ("Content-Type", "application/json");
-/// Maximum duration of a request, including the connection setup.
+/// Maximum duration of a [`post`], including the connection setup.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Maximum size of the response head in bytes. The body is not read.
+/// Maximum size of the response head in bytes.
 const MAX_HEAD: usize = 64 << 10;
 
 /// A failed request.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum PostError {
+pub enum HttpError {
     #[error("the URL is not a valid http:// or https:// URL")]
     InvalidUrl,
     #[error("the request is invalid: {0}")]
-    InvalidRequest(#[source] hyper::http::Error),
+    InvalidRequest(#[from] hyper::http::Error),
     #[error(
         "no CA certificates found on this node; install `ca-certificates` or set SSL_CERT_FILE"
     )]
@@ -52,7 +54,9 @@ pub enum PostError {
     #[error("cannot connect{}: {cause}", if *proxied { " through the proxy" } else { "" })]
     Connect { proxied: bool, cause: String },
     #[error("the request failed: {0}")]
-    Http(#[source] hyper::Error),
+    Http(#[from] hyper::Error),
+    #[error("cannot read the response: {0}")]
+    Body(#[source] connect::BoxError),
     #[error("the server responded with status {0}")]
     Status(StatusCode),
     /// The response had a `Retry-After` header.
@@ -62,7 +66,7 @@ pub enum PostError {
     Timeout(Duration),
 }
 
-impl PostError {
+impl HttpError {
     /// The delay that the server wants before a retry, or else zero. `None` if the request cannot succeed later.
     pub fn retry_after(&self) -> Option<Duration> {
         let is_temporary =
@@ -77,7 +81,7 @@ impl PostError {
 }
 
 /// Parses `Retry-After`: seconds, which some servers send with a fraction, or a date.
-pub fn parse_retry_after(value: &str, now: SystemTime) -> Option<Duration> {
+fn parse_retry_after(value: &str, now: SystemTime) -> Option<Duration> {
     if let Ok(seconds) = value.trim().parse() {
         return Duration::try_from_secs_f64(seconds).ok();
     }
@@ -85,14 +89,29 @@ pub fn parse_retry_after(value: &str, now: SystemTime) -> Option<Duration> {
     Some(date.duration_since(now).unwrap_or_default())
 }
 
-/// Posts `body`, using the system's certificates and the proxy variables of the environment. Redirects are not followed.
-pub async fn post(url: &str, headers: &[(&str, &str)], body: String) -> Result<(), PostError> {
-    let client = Client {
-        proxies: proxies(|name| std::env::var(name).ok()),
-        tls: Box::new(connect::system_tls),
-        timeout: TIMEOUT,
-    };
-    client.post(url, headers, body).await
+/// The delay in a response's `Retry-After` header.
+pub fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
+    parse_retry_after(
+        response.headers().get(RETRY_AFTER)?.to_str().ok()?,
+        SystemTime::now(),
+    )
+}
+
+/// Posts `body`, and fails on an error status.
+pub async fn post(url: &str, headers: &[(&str, &str)], body: String) -> Result<(), HttpError> {
+    Client::new(TIMEOUT).post(url, headers, body).await
+}
+
+/// Requests `path` from a local task. `None` on failure or if the body exceeds `max_body` bytes. The caller applies a timeout.
+pub async fn get(stream: TcpStream, path: &str, max_body: usize) -> Option<(StatusCode, Bytes)> {
+    let request = Request::get(path)
+        .header(HOST, "localhost")
+        .header("accept", "*/*");
+    let request = request.body(Bytes::new()).ok()?;
+    let response = exchange(Box::new(TokioIo::new(stream)), request, max_body)
+        .await
+        .ok()?;
+    Some((response.status(), response.into_body()))
 }
 
 /// Reads the proxy variables as curl does: lower case takes precedence, and `HTTP_PROXY` is ignored.
@@ -114,60 +133,94 @@ fn proxies(variable: impl Fn(&str) -> Option<String>) -> Matcher {
         .build()
 }
 
-struct Client {
+/// Uses the system's certificates and the proxy variables of the environment. Redirects are not followed.
+pub struct Client {
     proxies: Matcher,
     /// Loads the trusted certificates. Called only for connections that use TLS.
-    tls: Box<dyn Fn() -> Result<ClientConfig, PostError> + Send + Sync>,
+    tls: Box<dyn Fn() -> Result<ClientConfig, HttpError> + Send + Sync>,
     timeout: Duration,
 }
 
 impl Client {
+    pub fn new(timeout: Duration) -> Self {
+        Self {
+            proxies: proxies(|name| std::env::var(name).ok()),
+            tls: Box::new(connect::system_tls),
+            timeout,
+        }
+    }
+
     async fn post(
         self,
         url: &str,
         headers: &[(&str, &str)],
         body: String,
-    ) -> Result<(), PostError> {
-        let target = Target::parse(url).ok_or(PostError::InvalidUrl)?;
+    ) -> Result<(), HttpError> {
+        let mut request = Request::post(Uri::try_from(url).map_err(|_| HttpError::InvalidUrl)?);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let mut request = request.body(body.into())?;
+        let text = HeaderValue::from_static("text/plain; charset=utf-8");
+        request.headers_mut().entry(CONTENT_TYPE).or_insert(text);
+        let response = self.send(request, 0).await?;
+        match (response.status(), retry_after(&response)) {
+            (status, _) if status.as_u16() < 400 => Ok(()),
+            (status, Some(delay)) => Err(HttpError::RetryAfter(status, delay)),
+            (status, None) => Err(HttpError::Status(status)),
+        }
+    }
+
+    /// Sends a request. The response's body may have `max_body` bytes; with 0 it is not read.
+    pub async fn send(
+        self,
+        mut request: Request<Bytes>,
+        max_body: usize,
+    ) -> Result<Response<Bytes>, HttpError> {
+        let target = Target::parse(&request.uri().to_string()).ok_or(HttpError::InvalidUrl)?;
         let proxy = self.proxies.intercept(&target.origin);
-        let request = target.request(proxy.as_ref(), headers, body);
-        let request = request.map_err(PostError::InvalidRequest)?;
+        target.address(&mut request, proxy.as_ref())?;
         let exchange = async {
             let is_secure = is_https(&target.origin)
                 || proxy.as_ref().is_some_and(|proxy| is_https(proxy.uri()));
             let tls = if is_secure {
                 let loaded = tokio::task::spawn_blocking(self.tls).await;
-                loaded.map_err(|error| PostError::NoCertificates(error.into()))??
+                loaded.map_err(|error| HttpError::NoCertificates(error.into()))??
             } else {
                 connect::no_tls()?
             };
-            send(connect::open(target.origin, proxy, tls).await?, request).await
+            let stream = connect::open(target.origin, proxy, tls).await?;
+            exchange(stream, request, max_body).await
         };
         let result = tokio::time::timeout(self.timeout, exchange).await;
-        result.map_err(|_| PostError::Timeout(self.timeout))?
+        result.map_err(|_| HttpError::Timeout(self.timeout))?
     }
 }
 
-async fn send(
+async fn exchange(
     stream: Box<dyn connect::Stream>,
-    request: Request<Full<Bytes>>,
-) -> Result<(), PostError> {
+    request: Request<Bytes>,
+    max_body: usize,
+) -> Result<Response<Bytes>, HttpError> {
     let mut builder = http1::Builder::new();
     builder.max_buf_size(MAX_HEAD).title_case_headers(true);
-    let (mut sender, connection) = builder.handshake(stream).await.map_err(PostError::Http)?;
-    let mut response = pin!(sender.send_request(request));
-    let response = tokio::select! {
+    let (mut sender, connection) = builder.handshake(stream).await?;
+    let mut response = pin!(async {
+        let (head, body) = sender
+            .send_request(request.map(Full::new))
+            .await?
+            .into_parts();
+        if max_body == 0 {
+            return Ok(Response::from_parts(head, Bytes::new()));
+        }
+        let body = Limited::new(body, max_body).collect().await;
+        let body = body.map_err(HttpError::Body)?.to_bytes();
+        Ok(Response::from_parts(head, body))
+    });
+    tokio::select! {
         response = &mut response => response,
         // A connection that ends passes its response or error to the request.
         _ = connection => response.await,
-    };
-    let response = response.map_err(PostError::Http)?;
-    let delay = response.headers().get(RETRY_AFTER);
-    let delay = delay.and_then(|value| parse_retry_after(value.to_str().ok()?, SystemTime::now()));
-    match (response.status(), delay) {
-        (status, _) if status.as_u16() < 400 => Ok(()),
-        (status, Some(delay)) => Err(PostError::RetryAfter(status, delay)),
-        (status, None) => Err(PostError::Status(status)),
     }
 }
 
@@ -214,34 +267,29 @@ impl Target {
         })
     }
 
-    fn request(
+    /// Gives a request the target and the headers for its connection.
+    fn address(
         &self,
+        request: &mut Request<Bytes>,
         proxy: Option<&Intercept>,
-        headers: &[(&str, &str)],
-        body: String,
-    ) -> hyper::http::Result<Request<Full<Bytes>>> {
+    ) -> hyper::http::Result<()> {
         // Only a proxy that forwards plain HTTP sees the request. All others carry a tunnel.
         let forwarder = proxy.filter(|proxy| connect::forwards(proxy, &self.origin));
-        let mut request = match forwarder {
-            Some(_) => Request::post(format!("http://{}{}", self.host, self.path)),
-            None => Request::post(&self.path),
+        *request.uri_mut() = match forwarder {
+            Some(_) => format!("http://{}{}", self.host, self.path).parse()?,
+            None => self.path.parse()?,
         };
-        request = request
-            .header(HOST, &self.host)
-            .header(USER_AGENT, concat!("starling/", env!("CARGO_PKG_VERSION")));
+        let headers = request.headers_mut();
+        headers.insert(HOST, self.host.parse()?);
+        let agent = concat!("starling/", env!("CARGO_PKG_VERSION"));
+        headers.insert(USER_AGENT, agent.parse()?);
         if let Some(credentials) = forwarder.and_then(Intercept::basic_auth) {
-            request = request.header(PROXY_AUTHORIZATION, credentials);
+            headers.insert(PROXY_AUTHORIZATION, credentials.clone());
         }
         if let Some(credentials) = &self.authorization {
-            request = request.header(AUTHORIZATION, credentials);
+            headers.insert(AUTHORIZATION, credentials.parse()?);
         }
-        for (name, value) in headers {
-            request = request.header(*name, *value);
-        }
-        let mut request = request.body(Full::from(body))?;
-        let text = HeaderValue::from_static("text/plain; charset=utf-8");
-        request.headers_mut().entry(CONTENT_TYPE).or_insert(text);
-        Ok(request)
+        Ok(())
     }
 }
 

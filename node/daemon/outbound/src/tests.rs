@@ -23,12 +23,12 @@ fn client(variables: &[(&str, &str)]) -> Client {
     };
     Client {
         proxies: proxies(variable),
-        tls: Box::new(|| Err(PostError::NoCertificates(io::ErrorKind::NotFound.into()))),
+        tls: Box::new(|| Err(HttpError::NoCertificates(io::ErrorKind::NotFound.into()))),
         timeout: TIMEOUT,
     }
 }
 
-async fn post_to(client: Client, url: &str) -> Result<(), PostError> {
+async fn post_to(client: Client, url: &str) -> Result<(), HttpError> {
     client.post(url, &[JSON], BODY.to_owned()).await
 }
 
@@ -117,9 +117,9 @@ async fn plain_http_needs_no_certificates_and_sends_credentials() {
 async fn statuses_from_400_fail_and_the_body_is_not_awaited() {
     for (status, succeeds) in [(200, true), (302, true), (400, false), (503, false)] {
         let response = format!("HTTP/1.1 {status} X\r\nContent-Length: 1000000000\r\n\r\n");
-        let (address, _server) = serve(|stream| respond(stream, response)).await;
+        let (address, _server) = serve(move |stream| respond(stream, response)).await;
         match post_to(client(&[]), &format!("http://{address}")).await {
-            Err(PostError::Status(found)) if !succeeds => assert_eq!(found.as_u16(), status),
+            Err(HttpError::Status(found)) if !succeeds => assert_eq!(found.as_u16(), status),
             result => assert!(succeeds && result.is_ok(), "{status}: {result:?}"),
         }
     }
@@ -128,9 +128,9 @@ async fn statuses_from_400_fail_and_the_body_is_not_awaited() {
 #[tokio::test]
 async fn an_oversized_head_fails() {
     let response = format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "x".repeat(8 * MAX_HEAD));
-    let (address, _server) = serve(|stream| respond(stream, response)).await;
+    let (address, _server) = serve(move |stream| respond(stream, response)).await;
     let result = post_to(client(&[]), &format!("http://{address}")).await;
-    assert!(matches!(result, Err(PostError::Http(_))), "{result:?}");
+    assert!(matches!(result, Err(HttpError::Http(_))), "{result:?}");
 }
 
 #[tokio::test]
@@ -141,7 +141,7 @@ async fn a_silent_server_times_out() {
         ..client(&[])
     };
     let result = post_to(client, &format!("http://{address}")).await;
-    assert!(matches!(result, Err(PostError::Timeout(_))), "{result:?}");
+    assert!(matches!(result, Err(HttpError::Timeout(_))), "{result:?}");
 }
 
 #[tokio::test]
@@ -268,11 +268,23 @@ async fn only_temporary_errors_are_retried_and_not_before_retry_after() {
         ("404 X\r\nRetry-After: 7", None),
     ] {
         let response = format!("HTTP/1.1 {head}\r\n\r\n");
-        let (address, _server) = serve(|stream| respond(stream, response)).await;
+        let (address, _server) = serve(move |stream| respond(stream, response)).await;
         let result = post_to(client(&[]), &format!("http://{address}")).await;
         let delay = result.unwrap_err().retry_after();
         assert_eq!(delay, seconds.map(Duration::from_secs_f64), "{head}");
     }
     let delay = parse_retry_after("Thu, 01 Jan 1970 00:01:00 GMT", SystemTime::UNIX_EPOCH);
     assert_eq!(delay, Some(Duration::from_secs(60)));
+}
+
+#[tokio::test]
+async fn a_body_is_read_through_a_proxy_up_to_its_limit() {
+    let response = "HTTP/1.1 201 Created\r\nContent-Length: 4\r\n\r\nfour";
+    for (limit, body) in [(4, Some("four")), (3, None), (0, Some(""))] {
+        let (proxy, _server) = serve(move |stream| respond(stream, response)).await;
+        let client = client(&[("http_proxy", &format!("http://{proxy}"))]);
+        let request = Request::post("http://ca.invalid/order").body(BODY.into());
+        let read = client.send(request.unwrap(), limit).await;
+        assert_eq!(read.ok().map(Response::into_body), body.map(Bytes::from));
+    }
 }

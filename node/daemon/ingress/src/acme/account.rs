@@ -42,10 +42,8 @@ impl Authority {
 
     /// Sends the contact address if the stored account has another one. After a failure, the next order retries.
     pub(crate) async fn update_contact(self) {
-        if self.load().is_some_and(|it| it.contact != self.contact)
-            && let Ok(web) = Web::new()
-        {
-            let _ = self.account(&web).await;
+        if self.load().is_some_and(|it| it.contact != self.contact) {
+            let _ = self.account(&Web::default()).await;
         }
     }
 

@@ -49,7 +49,7 @@ impl Authority {
         self,
         id: CertificateIdentifier<'static>,
     ) -> Result<Option<Suggestion>, Error> {
-        let web = Web::new()?;
+        let web = Web::default();
         let directory: Directory = web.get(&self.directory).await?;
         let log = |error: &Error| tracing::debug!(%error, "no renewal information");
         Ok(directory.query(&web, &id).await.inspect_err(log).ok())
