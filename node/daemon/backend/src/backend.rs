@@ -17,7 +17,6 @@ use starling_api::{
     VolumeView, WhyView, codes,
 };
 use starling_content::{Part, Store};
-use starling_engine::Target;
 use starling_http::backend::OfferAnswer;
 use starling_http::{Backend, JobRef, Listeners, LogsOf, StopTarget, TaskRef, VolumeChange};
 use starling_peer::batch::BatchRequest;
@@ -30,9 +29,9 @@ use starling_wire::{JobSpec, NodeId};
 use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
 
+use super::Cluster;
 use super::gather::{Gather, retained_events};
 use super::job_logs::{parse, unreachable};
-use super::{Cluster, Owner};
 
 impl Cluster {
     /// Serves the HTTP API. A caller of the generic [`Listeners::serve_users`] would compile this package again.
@@ -140,23 +139,14 @@ impl Backend for Cluster {
     }
 
     async fn stop(&self, target: StopTarget) -> Result<Stopped, ApiError> {
-        let (target, owner) = match &target {
+        match &target {
             StopTarget::Job(job) => {
                 let (id, owner) = self.find(job).await?;
-                (Target::Job(id), owner)
+                self.ask(&owner, call::StopJob(id)).await
             }
             StopTarget::Task(task) => {
                 let (id, owner) = self.find_task(task).await?;
-                (Target::Task(id), owner)
-            }
-        };
-        match (owner, target) {
-            (Owner::Local, target) => self.local.stop(target).await,
-            (Owner::Remote(node), Target::Job(job)) => {
-                starling_peer::ask(&self.net, node, &call::StopJob(job)).await
-            }
-            (Owner::Remote(node), Target::Task(task)) => {
-                starling_peer::ask(&self.net, node, &call::StopTask(task)).await
+                self.ask(&owner, call::StopTask(id)).await
             }
         }
     }

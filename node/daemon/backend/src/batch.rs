@@ -145,14 +145,8 @@ impl Cluster {
         job: &JobRef,
         query: OfferQuery,
     ) -> Result<Offers, ApiError> {
-        match self.find(job).await? {
-            (job, Owner::Local) => {
-                offers::offers(&self.local.handle, self.local.clock, job, query).await
-            }
-            (job, Owner::Remote(node)) => {
-                starling_peer::ask(&self.net, node, &call::Offers(job, query)).await
-            }
-        }
+        let (job, owner) = self.find(job).await?;
+        self.ask(&owner, call::Offers(job, query)).await
     }
 
     pub(crate) async fn answer(

@@ -71,10 +71,7 @@ impl Cluster {
         self.fetch_files(id, &name, &spec).await?;
         // Protects the files from eviction until the new job pins them.
         let _held = self.contents.check_files(&spec).await?;
-        let started: Changed = match owner {
-            Owner::Local => self.local.start(id).await?,
-            Owner::Remote(node) => starling_peer::ask(&self.net, node, &call::Start(id)).await?,
-        };
+        let started: Changed = self.ask(&owner, call::Start(id)).await?;
         if let (Some(_), Ok(job)) = (spec.contents().next(), started.job.parse()) {
             self.hand_over_files(job, &owner).await;
         }

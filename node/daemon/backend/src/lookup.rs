@@ -16,6 +16,7 @@ use starling_wire::{JobId, NodeId, TaskId};
 use tokio_stream::StreamExt;
 
 use super::job_logs::parse;
+use super::serve::Plain;
 use super::{Cluster, Owner};
 
 impl Cluster {
@@ -32,6 +33,14 @@ impl Cluster {
                     .collect()
             })
             .await
+    }
+
+    /// Makes a call to this or another node.
+    pub(crate) async fn ask<C: Plain>(&self, node: &Owner, call: C) -> Result<C::Reply, ApiError> {
+        match node {
+            Owner::Local => call.answer(&self.local).await,
+            Owner::Remote(node) => starling_peer::ask(&self.net, *node, &call).await,
+        }
     }
 
     /// Sends a request to all other members concurrently. Returns the responses and the members that failed.
@@ -192,12 +201,7 @@ impl Cluster {
         owner: &Owner,
         tasks: bool,
     ) -> Result<JobDetail, ApiError> {
-        let found = match owner {
-            Owner::Local => self.local.job(id, tasks).await?,
-            Owner::Remote(node) => {
-                starling_peer::ask(&self.net, *node, &call::Job { id, tasks }).await?
-            }
-        };
+        let found = self.ask(owner, call::Job { id, tasks }).await?;
         let mut job: JobDetail =
             found.ok_or_else(|| ApiError::not_found("job", &id.to_string()))?;
         // Older owners send no health.

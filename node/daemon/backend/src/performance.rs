@@ -13,8 +13,8 @@ use starling_services::RecentRequests;
 use starling_views::performance;
 use starling_wire::{JobId, JobSpec};
 
+use super::Cluster;
 use super::node_service::NodeService;
-use super::{Cluster, Owner};
 
 starling_peer::calls! { PeerRequest: pub(crate) Performance(job: JobId) -> PerformanceReport; }
 
@@ -109,12 +109,7 @@ impl Cluster {
         let is_scaled = current.sizing.count.is_some() || current.count != next.count;
         let count = (next.sizing.count.is_none() && is_scaled).then_some(next.count);
         let sizing = Box::new(next.sizing);
-        match owner {
-            Owner::Local => self.local.sizing(SizingCommand::Retarget(id, sizing)).await,
-            Owner::Remote(node) => {
-                starling_peer::ask(&self.net, node, &call::Retarget(id, sizing)).await
-            }
-        }?;
+        self.ask(&owner, call::Retarget(id, sizing)).await?;
         match count {
             Some(count) => self.change_at(id, &owner, Change::Scale(count)).await,
             None => Ok(unchanged_id(id.to_string())),
@@ -130,10 +125,7 @@ impl Cluster {
                 error.with_remedy("give it a `target` and a range such as count = \"2..8\"")
             );
         }
-        match owner {
-            Owner::Local => self.local.sizing(SizingCommand::Unpin(id)).await,
-            Owner::Remote(node) => starling_peer::ask(&self.net, node, &call::Unpin(id)).await,
-        }?;
+        self.ask(&owner, call::Unpin(id)).await?;
         Ok(unchanged_id(detail.summary.id))
     }
 

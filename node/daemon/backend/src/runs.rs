@@ -7,7 +7,7 @@ use starling_peer::call;
 use starling_wire::JobId;
 
 use super::node_service::NodeService;
-use crate::{Cluster, Owner};
+use crate::Cluster;
 
 impl NodeService {
     /// Starts a run of a scheduled job whose acting owner is this node.
@@ -32,11 +32,7 @@ impl NodeService {
 
 impl Cluster {
     pub(crate) async fn trigger_job(&self, job: &JobRef) -> Result<Triggered, ApiError> {
-        match self.find(job).await? {
-            (id, Owner::Local) => self.local.trigger(id).await,
-            (id, Owner::Remote(node)) => {
-                starling_peer::ask(&self.net, node, &call::Trigger(id)).await
-            }
-        }
+        let (id, owner) = self.find(job).await?;
+        self.ask(&owner, call::Trigger(id)).await
     }
 }

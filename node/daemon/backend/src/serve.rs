@@ -1,10 +1,12 @@
 //! Serves requests from other daemons.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream;
+use serde::de::DeserializeOwned;
 use starling_api::{
     ApiError, Drain, EventKind, ExecOutput, ItemStream, JobSummary, NodeRef, Stopped, TaskView,
     codes,
@@ -86,7 +88,73 @@ async fn authorise(local: &NodeService, from: NodeId, request: PeerRequest, repl
     }
 }
 
-/// Serves the requests that need the content store, or whose response depends on the caller.
+/// A call that this node answers in the same way for its own clients and for other nodes.
+pub(crate) trait Plain: Call<Reply: DeserializeOwned> + Send {
+    fn answer(self, local: &NodeService) -> BoxFuture<'_, Result<Self::Reply, ApiError>>;
+}
+
+/// Implements [`Plain`], and defines the pattern `plain_requests!()` and the function `answer` for these requests.
+macro_rules! plain_calls {
+    ($local:ident: $($name:ident $(($($arg:ident),*))? $({$($field:ident),*})? => $answer:expr,)*) => {
+        $(impl Plain for call::$name {
+            fn answer(self, $local: &NodeService) -> BoxFuture<'_, Result<Self::Reply, ApiError>> {
+                let Self $(($($arg),*))? $({$($field),*})? = self;
+                Box::pin(async move { $answer.await })
+            }
+        })*
+
+        macro_rules! plain_requests { () => { $(PeerRequest::$name { .. })|* } }
+
+        async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
+            let response = match request {
+                $(PeerRequest::$name $(($($arg),*))? $({$($field),*})? => {
+                    let call = call::$name $(($($arg),*))? $({$($field),*})?;
+                    call::$name::reply(&call.answer(local).await)
+                })*
+                _ => return,
+            };
+            send(reply, &response).await;
+        }
+    };
+}
+
+plain_calls! {
+    local:
+    Jobs => local.jobs(),
+    Find(text) => local.find(&text),
+    Job { id, tasks } => local.job(id, tasks),
+    Key(key) => local.job_of_key(key),
+    Why(task) => local.why(task),
+    WhyAt { task, at_ms } => local.why_at(task, at_ms),
+    Cuts => local.account(),
+    StopJob(job) => local.stop(Target::Job(job)),
+    StopTask(task) => local.stop(Target::Task(task)),
+    Drain { on, deadline } => local.drain(on, deadline),
+    Attempts(job, bounds) => local.stored_attempts(job, &bounds),
+    Tasks { job, tasks } => local.tasks(job, tasks),
+    Known(jobs) => local.known(jobs),
+    Residents => local.residents(),
+    Metrics => local.metrics(),
+    Audit(query) => local.audit.read(query),
+    Submit(spec) => local.submit(*spec),
+    Change { job, change } => local.change(job, change),
+    Start(job) => local.start(job),
+    Offers(job, query) => offers(&local.handle, local.clock, job, query),
+    Trigger(job) => local.trigger(job),
+    ExecInput { session, input } => local.sessions.send_input(session, input),
+    Snapshot => local.snapshot_part(),
+    Projects => local.read(sharing::projects),
+    Allocations => local.read(sharing::allocations),
+    Rebalance(job) => local.rebalance(job),
+    Wake(job) => local.sizing(Wake(job)),
+    Unpin(job) => local.sizing(Unpin(job)),
+    Retarget(job, sizing) => local.sizing(Retarget(job, sizing)),
+    Leave => local.leave(),
+    MakeFaults(parts) => ready(local.faults.accept(parts)),
+    Faults => ready(Ok(local.faults.views())),
+    EndFaults(request) => ready(Ok(local.faults.end(request))),
+}
+
 async fn dispatch(
     local: &NodeService,
     (from, access): (NodeId, Access),
@@ -122,7 +190,7 @@ async fn dispatch(
             let changed = local.batch(contents, Some(from), job, request);
             respond::<call::Batch>(reply, &changed.await).await;
         }
-        PeerRequest::Job { id, tasks } => {
+        PeerRequest::Job { id, tasks } if !is_full => {
             let job = local.job(id, tasks).await;
             respond::<call::Job>(reply, &job.map(|job| job.map(|job| access.job(job)))).await;
         }
@@ -150,47 +218,15 @@ async fn dispatch(
             let failed = |error| Box::pin(stream::iter([Err(error)])) as ItemStream<ExecOutput>;
             respond_with_stream::<call::Exec, _>(reply, output.await.unwrap_or_else(failed)).await;
         }
-        request => answer(local, request, reply).await,
-    }
-}
-
-async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
-    match request {
-        PeerRequest::Jobs => respond::<call::Jobs>(reply, &local.jobs().await).await,
-        PeerRequest::Find(text) => respond::<call::Find>(reply, &local.find(&text).await).await,
-        PeerRequest::Key(key) => respond::<call::Key>(reply, &local.job_of_key(key).await).await,
-        PeerRequest::Why(task) => respond::<call::Why>(reply, &local.why(task).await).await,
         PeerRequest::Join { proof, name } => {
             let admitted = starling_trust::join::admit(&local.handle, proof, &name).await;
             respond::<starling_trust::join::Join>(reply, &Ok::<_, ApiError>(admitted)).await;
-        }
-        PeerRequest::Cuts => respond::<call::Cuts>(reply, &local.account().await).await,
-        PeerRequest::StopJob(job) => {
-            respond::<call::StopJob>(reply, &local.stop(Target::Job(job)).await).await
-        }
-        PeerRequest::StopTask(task) => {
-            respond::<call::StopTask>(reply, &local.stop(Target::Task(task)).await).await
-        }
-        PeerRequest::Drain { on, deadline } => {
-            respond::<call::Drain>(reply, &local.drain(on, deadline).await).await;
         }
         PeerRequest::Logs { task, tail, follow } => {
             respond_with_stream::<call::Logs, _>(reply, local.logs(task, tail, follow)).await;
         }
         PeerRequest::Output(query) => {
             respond_with_stream::<call::Output, _>(reply, local.output(query)).await
-        }
-        PeerRequest::Attempts(job, bounds) => {
-            respond::<call::Attempts>(reply, &local.stored_attempts(job, &bounds).await).await;
-        }
-        PeerRequest::Tasks { job, tasks } => {
-            respond::<call::Tasks>(reply, &local.tasks(job, tasks).await).await
-        }
-        PeerRequest::Known(jobs) => respond::<call::Known>(reply, &local.known(jobs).await).await,
-        PeerRequest::Residents => respond::<call::Residents>(reply, &local.residents().await).await,
-        PeerRequest::Metrics => respond::<call::Metrics>(reply, &local.metrics().await).await,
-        PeerRequest::Audit(query) => {
-            respond::<call::Audit>(reply, &local.audit.read(query).await).await
         }
         PeerRequest::ApiAddresses => {
             let api = local.api.clone();
@@ -199,27 +235,6 @@ async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
                 &local.read(move |engine| api.for_clients(engine)).await,
             )
             .await;
-        }
-        PeerRequest::WhyAt { task, at_ms } => {
-            respond::<call::WhyAt>(reply, &local.why_at(task, at_ms).await).await
-        }
-        PeerRequest::Submit(spec) => {
-            respond::<call::Submit>(reply, &local.submit(*spec).await).await
-        }
-        PeerRequest::Change { job, change } => {
-            respond::<call::Change>(reply, &local.change(job, change).await).await;
-        }
-        PeerRequest::Start(job) => respond::<call::Start>(reply, &local.start(job).await).await,
-        PeerRequest::Offers(job, query) => {
-            respond::<call::Offers>(reply, &offers(&local.handle, local.clock, job, query).await)
-                .await;
-        }
-        PeerRequest::Trigger(job) => {
-            respond::<call::Trigger>(reply, &local.trigger(job).await).await
-        }
-        PeerRequest::ExecInput { session, input } => {
-            respond::<call::ExecInput>(reply, &local.sessions.send_input(session, input).await)
-                .await;
         }
         PeerRequest::Volume(VolumeRequest::Use(volume)) => {
             respond::<super::volumes::Use>(reply, &local.volume_use(volume).await).await;
@@ -244,37 +259,8 @@ async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
             let failed = |error| Box::pin(stream::iter([Err(error)])) as ItemStream<_>;
             respond_with_stream::<call::Copy, _>(reply, progress.unwrap_or_else(failed)).await;
         }
-        PeerRequest::Snapshot => {
-            respond::<call::Snapshot>(reply, &local.snapshot_part().await).await
-        }
-        PeerRequest::Projects => {
-            respond::<call::Projects>(reply, &local.read(sharing::projects).await).await
-        }
-        PeerRequest::Allocations => {
-            respond::<call::Allocations>(reply, &local.read(sharing::allocations).await).await
-        }
-        PeerRequest::Rebalance(job) => {
-            respond::<call::Rebalance>(reply, &local.rebalance(job).await).await
-        }
         PeerRequest::Performance(job) => {
             respond::<super::performance::Performance>(reply, &local.performance(job).await).await
-        }
-        PeerRequest::Wake(job) => {
-            respond::<call::Wake>(reply, &local.sizing(Wake(job)).await).await
-        }
-        PeerRequest::Unpin(job) => {
-            respond::<call::Unpin>(reply, &local.sizing(Unpin(job)).await).await
-        }
-        PeerRequest::Retarget(job, sizing) => {
-            respond::<call::Retarget>(reply, &local.sizing(Retarget(job, sizing)).await).await;
-        }
-        PeerRequest::Leave => respond::<call::Leave>(reply, &local.leave().await).await,
-        PeerRequest::MakeFaults(parts) => {
-            respond::<call::MakeFaults>(reply, &local.faults.accept(parts)).await
-        }
-        PeerRequest::Faults => respond::<call::Faults>(reply, &Ok(local.faults.views())).await,
-        PeerRequest::EndFaults(request) => {
-            respond::<call::EndFaults>(reply, &Ok(local.faults.end(request))).await
         }
         PeerRequest::Connect {
             task,
@@ -291,13 +277,7 @@ async fn answer(local: &NodeService, request: PeerRequest, reply: CallReply) {
         PeerRequest::Exchange { task, epoch, port } => {
             local.services.exchange((task, epoch), port, reply).await;
         }
-        // Served by `dispatch`.
-        PeerRequest::Job { .. } | PeerRequest::Events { .. } => {}
-        PeerRequest::Endpoints | PeerRequest::Exec { .. } => {}
-        PeerRequest::Content(_)
-        | PeerRequest::Ingress(_)
-        | PeerRequest::Secret(_)
-        | PeerRequest::Batch(..) => {}
+        request @ plain_requests!() => answer(local, request, reply).await,
     }
 }
 

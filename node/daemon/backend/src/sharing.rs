@@ -14,8 +14,8 @@ use starling_request::project_settings;
 use starling_views::{names, sharing, views};
 use starling_wire::{JobId, Restart};
 
+use super::Cluster;
 use super::node_service::NodeService;
-use super::{Cluster, Owner};
 
 /// The first protocol version with projects, holds and rebalancing.
 const FIRST_PROTOCOL: u32 = 8;
@@ -151,12 +151,8 @@ impl Cluster {
         job: Option<JobRef>,
     ) -> Result<Answer<ImbalanceView>, ApiError> {
         if let Some(job) = job {
-            let items = match self.find(&job).await? {
-                (id, Owner::Local) => self.local.rebalance(Some(id)).await,
-                (id, Owner::Remote(node)) => {
-                    starling_peer::ask(&self.net, node, &call::Rebalance(Some(id))).await
-                }
-            };
+            let (id, owner) = self.find(&job).await?;
+            let items = self.ask(&owner, call::Rebalance(Some(id))).await;
             return items.map(Answer::complete);
         }
         let mut items = self.local.rebalance(None).await?;

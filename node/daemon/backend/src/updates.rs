@@ -195,12 +195,7 @@ impl Cluster {
         owner: &Owner,
         change: Change,
     ) -> Result<Changed, ApiError> {
-        match owner {
-            Owner::Local => self.local.change(job, change).await,
-            Owner::Remote(node) => {
-                starling_peer::ask(&self.net, *node, &call::Change { job, change }).await
-            }
-        }
+        self.ask(owner, call::Change { job, change }).await
     }
 }
 

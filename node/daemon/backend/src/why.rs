@@ -5,15 +5,12 @@ use starling_http::TaskRef;
 use starling_peer::call;
 use starling_wire::TaskId;
 
-use super::{Cluster, Owner};
+use super::Cluster;
 
 impl Cluster {
     pub(crate) async fn explain(&self, task: &TaskRef) -> Result<WhyView, ApiError> {
         let (id, owner) = self.find_task(task).await?;
-        let why = match owner {
-            Owner::Local => self.local.why(id).await?,
-            Owner::Remote(node) => starling_peer::ask(&self.net, node, &call::Why(id)).await?,
-        };
+        let why = self.ask(&owner, call::Why(id)).await?;
         let mut why: WhyView = why.ok_or_else(|| ApiError::not_found("task", &id.to_string()))?;
         if why.state == TaskState::Starting && why.waits_for.is_none() {
             let tasks = self.tasks_from(id.job, &owner, vec![id.index]).await?;
