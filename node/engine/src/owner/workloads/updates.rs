@@ -5,120 +5,28 @@
 
 mod forks;
 mod lineage;
+mod rollout;
 mod step;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use starling_wire::update::{OnFailure, Order};
-use starling_wire::{JobId, JobSpec, NodeId, Outcome, Time, Update, UpdateProgress};
+use starling_wire::update::OnFailure;
+use starling_wire::{JobId, JobSpec, NodeId, Time, UpdateProgress};
 
 use crate::context::Ctx;
 use crate::effect::{CommandError, Event, EventKind, Reply};
 use crate::input::Target;
-use crate::job::{Job, JobState, Task, TaskState};
+use crate::job::{Job, JobState};
 use crate::owner::Owner;
 use crate::owner::timers::Timer;
 use crate::{saved, text};
-use step::{TaskCounts, next};
+use rollout::Step;
+pub(super) use rollout::Updates;
 
 /// Interval at which an update checks whether it can advance.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// If a new task finds no capacity within this time, an old task is stopped first.
-const CAPACITY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum wait for unreachable owners before a rolled-back job is stopped.
-const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(600);
 /// The reason for rolling back an update in favour of another.
 const SUPERSEDED: &str = "it was superseded by another update";
-/// An update fails when one of its tasks has crashed this often.
-const MAX_CRASHES: u32 = 3;
-
-/// The updates that this node knows of.
-#[derive(Debug, Default)]
-pub(super) struct Updates {
-    /// The job that replaces each job. Of several, the one submitted last.
-    successors: BTreeMap<JobId, (Time, JobId)>,
-    /// When each update last advanced or was rolled back, and how many tasks were ready then.
-    progress: BTreeMap<JobId, (Time, u32)>,
-
-    /// The reason why each update was paused or rolled back.
-    reasons: BTreeMap<JobId, String>,
-    /// For updates whose earlier job is unknown here, the node that reported acting for that job.
-    holders: BTreeMap<JobId, NodeId>,
-}
-
-impl Updates {
-    /// Registers a job.
-    pub(super) fn insert(&mut self, job: &Job) {
-        if let Some(before) = job.spec.replaces {
-            let key = job.version_key();
-            let next = self.successors.entry(before).or_insert(key);
-            *next = key.max(*next);
-        }
-    }
-
-    /// Removes a deleted job.
-    pub(super) fn remove(&mut self, job: &Job) {
-        self.successors.remove(&job.id);
-        self.progress.remove(&job.id);
-        self.reasons.remove(&job.id);
-        self.holders.remove(&job.id);
-        if let Some(before) = &job.spec.replaces
-            && self.successors.get(before) == Some(&job.version_key())
-        {
-            self.successors.remove(before);
-        }
-    }
-
-    pub(super) fn successor(&self, id: JobId) -> Option<JobId> {
-        self.successors.get(&id).map(|(_, next)| *next)
-    }
-
-    /// Submission time of the latest job that replaces `id`.
-    fn successor_submitted(&self, id: JobId) -> Option<Time> {
-        self.successors.get(&id).map(|(at, _)| *at)
-    }
-
-    /// When an update last advanced or was rolled back, and how many tasks were ready then.
-    fn last_progress(&self, id: JobId) -> Option<(Time, u32)> {
-        self.progress.get(&id).copied()
-    }
-
-    fn note_progress(&mut self, id: JobId, at: Time, ready: u32) {
-        self.progress.insert(id, (at, ready));
-    }
-
-    /// The time of an update's last progress. Without one, its timeout starts `now`.
-    fn waiting_since(&mut self, id: JobId, now: Time) -> Time {
-        self.progress.entry(id).or_insert((now, 0)).0
-    }
-
-    fn reset_progress(&mut self, id: JobId) {
-        self.progress.remove(&id);
-    }
-
-    /// The reason why an update was paused or rolled back.
-    fn reason(&self, id: JobId) -> Option<&str> {
-        self.reasons.get(&id).map(String::as_str)
-    }
-
-    fn set_reason(&mut self, id: JobId, reason: &str) {
-        self.reasons.insert(id, reason.to_owned());
-    }
-
-    /// The node that acts for the job which `id` replaces, if that job is unknown here.
-    fn holder(&self, id: JobId) -> Option<NodeId> {
-        self.holders.get(&id).copied()
-    }
-
-    fn set_holder(&mut self, id: JobId, node: NodeId) {
-        self.holders.insert(id, node);
-    }
-
-    fn forget_holder(&mut self, id: JobId) {
-        self.holders.remove(&id);
-    }
-}
 
 impl Owner {
     /// The other versions that are stopped together with a job, because they would otherwise replace it.
@@ -238,13 +146,8 @@ impl Owner {
         // Only the node that accepted the job is sure to know its original owners.
         let all_know = job.taker == ctx.me
             && former.all(|node| ctx.is_alive(node) && self.replication.is_up_to_date(node, id));
-        let since = self.workloads.updates.waiting_since(id, ctx.now);
-        let enough = if since + ROLLBACK_TIMEOUT <= ctx.now {
-            copies as usize * 2 >= job.owners.len()
-        } else {
-            all_know && copies as usize >= job.owners.len()
-        };
-        if enough {
+        let updates = &mut self.workloads.updates;
+        if updates.may_end_rollback(job, copies as usize, all_know, ctx.now) {
             // A job that has already finished needs no stop.
             let _ = self.stop_alone(Target::Job(id), ctx);
         }
@@ -319,50 +222,21 @@ impl Owner {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
-        let usual = Update::default();
-        let update = job.spec.update.as_deref().unwrap_or(&usual);
-        let ready = ready_tasks(job, job.watch(), ctx.now);
-        let known = self.workloads.updates.last_progress(id);
-        let (since, most) = known.unwrap_or((ctx.now, 0));
-        let since = if ready > most { ctx.now } else { since };
-        let old = self.jobs.get(&before);
-        let within = Duration::from_millis(update.within_ms);
-        if let Some(failure) = failure(job, since + within <= ctx.now) {
-            let on_failure = update.on_failure;
-            return self.fail_update(id, on_failure, &failure, ctx);
-        }
-        let seen = TaskCounts {
-            wanted: job.wanted(),
-            ready,
-            old: old.map_or(0, Job::wanted),
-            old_placed: old.map_or(0, |old| old.counts.starting + old.counts.running),
-        };
-        let stops_first = match update.order {
-            _ if job.spec.sharing.each_node => true,
-            Order::StartFirst => false,
-            Order::StopFirst => true,
-            Order::Automatic => {
-                let is_barred = old.is_some_and(|old| conflicts_with(&old.spec, &job.spec));
-                let has_no_room = self.scheduler.lacks_capacity(&job.queue_key());
-                is_barred || (has_no_room && since + CAPACITY_TIMEOUT <= ctx.now)
+        let (old, lacks_capacity) = (
+            self.jobs.get(&before),
+            self.scheduler.lacks_capacity(&job.queue_key()),
+        );
+        let updates = &mut self.workloads.updates;
+        match updates.advance(job, old, lacks_capacity, ctx.now) {
+            Step::Wait => {}
+            Step::Fail(on_failure, why) => self.fail_update(id, on_failure, &why, ctx),
+            Step::Complete => self.complete_update(id, before, ctx),
+            Step::Withdraw => self.fill(before, ctx),
+            Step::Advance(progress) => {
+                self.note_update(id, progress, ctx);
+                self.fill(before, ctx);
+                self.fill(id, ctx);
             }
-        };
-        let step = next(stops_first, update.at_once, seen, job.update);
-        let advances = step != job.update;
-        let since = if advances { ctx.now } else { since };
-        self.workloads
-            .updates
-            .note_progress(id, since, ready.max(most));
-        if seen.ready >= seen.wanted && seen.old_placed == 0 {
-            return self.complete_update(id, before, ctx);
-        }
-        if advances {
-            self.note_update(id, step, ctx);
-            self.fill(before, ctx);
-            self.fill(id, ctx);
-        } else if seen.old_placed > seen.old.saturating_sub(step.withdrawn) {
-            // Another owner may have made this step during a partition.
-            self.fill(before, ctx);
         }
     }
 
@@ -455,66 +329,4 @@ pub(in crate::owner) fn has_quorum(job: &Job, ctx: &Ctx<'_>) -> bool {
     let there = job.owners.iter();
     let there = there.filter(|owner| **owner == ctx.me || ctx.is_alive(owner));
     there.count() * 2 >= job.owners.len()
-}
-
-/// Number of tasks that have been ready for `watch`, have succeeded or were stopped.
-fn ready_tasks(job: &Job, watch: Duration, now: Time) -> u32 {
-    let is_ready = |task: &&Task| match task.state {
-        TaskState::Succeeded | TaskState::Stopped => true,
-        TaskState::Running => task.ready_since.is_some_and(|since| since + watch <= now),
-        _ => false,
-    };
-    u32::try_from(job.tasks.iter().filter(is_ready).count()).unwrap_or(u32::MAX)
-}
-
-/// The reason why an update has failed, if it has.
-fn failure(job: &Job, is_late: bool) -> Option<String> {
-    for (index, task) in (0..).zip(&job.tasks) {
-        let id = text::task_name(job.task_id(index), Some(&job.spec));
-        let ended = task.outcome.as_ref().map(Outcome::to_string);
-        if task.state == TaskState::Failed {
-            return Some(format!("task {id} failed: {}", ended.unwrap_or_default()));
-        }
-        let crashes = task.crashes();
-        if !task.state.is_over() && crashes >= MAX_CRASHES {
-            let last = task.past.last().map(|past| past.why.clone()).or(ended);
-            let last = last.unwrap_or_else(|| "cause unknown".to_owned());
-            return Some(format!(
-                "task {id} exited {crashes} times during the update: {last}"
-            ));
-        }
-    }
-    let waits = || job.waits.as_ref().map(|(_, text)| text.clone());
-    is_late.then(|| match waits().filter(|_| job.counts.pending > 0) {
-        Some(waits) => format!("no further task became ready in time; waiting for {waits}"),
-        None => "no further task became ready in time".to_owned(),
-    })
-}
-
-/// Whether an old task may have to exit before a new one can start.
-fn conflicts_with(old: &JobSpec, new: &JobSpec) -> bool {
-    let (wanted, held) = (new.reserved_ports(), old.reserved_ports());
-    if wanted
-        .iter()
-        .any(|port| held.iter().any(|other| port.bars(other)))
-    {
-        return true;
-    }
-    // The new task takes these over from the old one.
-    if old.has_anonymous_volumes() || new.has_anonymous_volumes() {
-        return true;
-    }
-    if old.has_static_address() && new.has_static_address() {
-        return true;
-    }
-    // The ports that containers on the host network listen on are not declared.
-    let shares_network = |spec: &JobSpec| {
-        let container = spec.container.as_ref();
-        container.is_some_and(|container| container.runtime.host_network)
-    };
-    if shares_network(old) && shares_network(new) {
-        return true;
-    }
-    let volumes: BTreeSet<&str> = old.kept_volumes().collect();
-    new.kept_volumes().any(|name| volumes.contains(name))
 }
