@@ -1,6 +1,9 @@
 //! The context that the engine's parts share while they handle an input: time, configuration, the gossip view and the
 //! output effects.
 
+#[cfg(test)]
+pub(crate) mod tests;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -24,7 +27,7 @@ use crate::versions::{knows_v8, knows_v10};
 use crate::volumes::Volumes;
 
 /// The shared state that a handler may access.
-pub(crate) struct Ctx<'a> {
+pub(crate) struct Ctx<'a, V = &'a Volumes> {
     pub(crate) now: Time,
     pub(crate) me: NodeId,
     pub(crate) config: &'a Config,
@@ -32,7 +35,8 @@ pub(crate) struct Ctx<'a> {
     pub(crate) knowledge: &'a Knowledge,
     pub(crate) group: &'a Group,
     pub(crate) full_scouts: &'a FullScouts,
-    pub(crate) volumes: &'a Volumes,
+    /// `()` for the part that changes them.
+    pub(crate) volumes: V,
     pub(crate) projects: &'a Projects,
     pub(crate) proofs: &'a mut Proofs,
     pub(crate) rng: &'a mut ChaCha12Rng,
@@ -43,7 +47,34 @@ pub(crate) struct Ctx<'a> {
     pub(crate) unlinked: &'a mut Vec<NodeId>,
 }
 
-impl Ctx<'_> {
+/// Borrows a [`Ctx`] from the fields of `$state` that have the same names.
+macro_rules! context {
+    ($state:expr, $now:expr, $fx:expr, $volumes:expr) => {
+        $crate::context::Ctx {
+            now: $now,
+            me: $state.gossip.me(),
+            config: &$state.config,
+            gossip: &$state.gossip,
+            knowledge: &$state.knowledge,
+            group: &$state.group,
+            full_scouts: &$state.full_scouts,
+            projects: &$state.projects,
+            proofs: &mut $state.proofs,
+            rng: &mut $state.rng,
+            local: &mut $state.local,
+            unlinked: &mut $state.unlinked,
+            volumes: $volumes,
+            fx: $fx,
+        }
+    };
+}
+pub(crate) use context;
+
+impl<V> Ctx<'_, V> {
+    pub(crate) fn with_volumes<'b>(&'b mut self, volumes: &'b Volumes) -> Ctx<'b> {
+        context!(self, self.now, self.fx, volumes)
+    }
+
     /// Sends a message immediately. Messages to this node bypass the network.
     pub(crate) fn send(&mut self, to: NodeId, message: JobMessage) {
         self.send_with(to, message, Vec::new());

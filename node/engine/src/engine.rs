@@ -9,11 +9,6 @@ mod replicas;
 mod sizing;
 mod tables;
 mod trust;
-mod volume_checks;
-mod volume_copies;
-mod volume_moves;
-mod volume_promotion;
-mod volume_status;
 mod volumes;
 mod workers;
 
@@ -31,7 +26,7 @@ use starling_wire::{Epoch, JobFile, JobId, NodeId, PROTOCOL, Signer, TaskId, Tim
 use self::tables::Comparisons;
 use crate::batch::OpenOffer;
 use crate::config::Config;
-use crate::context::Ctx;
+use crate::context::{Ctx, context};
 use crate::counters::{Counters, SharingCounters};
 use crate::effect::{CommandError, Effect, Effects, Event, EventKind, Reply, Save};
 use crate::groups::{FullScouts, Group, is_one_group};
@@ -48,7 +43,7 @@ use crate::saved::{self, Saved, SavedError};
 use crate::volumes::Volumes;
 use removals::Removals;
 use trust::Trust;
-pub use volume_status::VolumeStatus;
+pub use volumes::VolumeStatus;
 
 /// Maximum number of scheduling passes in one tick.
 const MAX_PASSES: usize = 32;
@@ -179,7 +174,8 @@ impl Engine {
         host.learn_specs(|id| owner.jobs().get(id).map(|job| Arc::clone(&job.spec)));
         self.restore_removals(read.removals, now, fx);
         saved.read_local_volumes(&mut self.volumes)?;
-        self.restore_volumes(read.volumes, read.copies, now, fx);
+        self.keeper(now, fx)
+            .restore_volumes(read.volumes, read.copies);
         self.roster_changed(&crate::trust::Roster::default(), now, fx);
         self.load_changed(now, fx);
         Ok(())
@@ -220,7 +216,7 @@ impl Engine {
                 let started = match &event {
                     TaskEvent::Started { task, .. } => Some(*task),
                     TaskEvent::Ended { task, .. } => {
-                        self.note_volume_task_end(*task, now);
+                        self.keeper(now, fx).note_volume_task_end(*task);
                         None
                     }
                     _ => None,
@@ -229,7 +225,7 @@ impl Engine {
                 host.task_event(event, &mut ctx);
                 self.host.estimate_io(&self.knowledge.learned);
                 if let Some(task) = started {
-                    self.use_volumes(task, now, fx);
+                    self.keeper(now, fx).use_volumes(task);
                 }
             }
             Input::Command { request, command } => self.checked_command(now, request, command, fx),
@@ -241,7 +237,7 @@ impl Engine {
                 let (owner, _, mut ctx) = self.split(now, fx);
                 owner.on_not_durable(job, reason, &mut ctx);
             }
-            Input::Volume(event) => self.volume_event(event, now, fx),
+            Input::Volume(event) => self.keeper(now, fx).volume_event(event),
             Input::Storage { failing } => self.storage(now, failing, fx),
             Input::Sizing(input) => self.sizing_input(input, now, fx),
         }
@@ -263,7 +259,7 @@ impl Engine {
         if self.gossip.next_deadline().is_some_and(|at| at <= now) {
             self.with_gossip(now, fx, |g, out| g.tick(now, out));
         }
-        self.maintain_volumes(now, fx);
+        self.keeper(now, fx).maintain_volumes();
         self.compare_tables(now, fx);
         self.sweep_proofs(now, fx);
         self.maintain_trust(now, fx);
@@ -517,21 +513,26 @@ impl Engine {
             Command::Scale { job, count } => owner.scale(job, count, &mut ctx),
             Command::Drain { on, deadline } => {
                 host.drain(on, deadline, &mut ctx);
-                self.drain_volumes(on, deadline.is_some(), now, fx);
+                self.keeper(now, fx).drain_volumes(on, deadline.is_some());
                 Ok(Reply::Done)
             }
             Command::ForgetVolume(name) => {
-                self.forget_volume(&name, now, fx);
+                self.keeper(now, fx).forget_volume(&name);
                 Ok(Reply::Done)
             }
-            Command::CopyVolume { volume, to } => self.copy_volume(&volume, to, now, fx),
-            Command::GiveVolume { volume, to } => self.give_volume(&volume, to, now, fx),
-            Command::ReserveVolume { volume, span } => self.reserve_volume(volume, span, now),
-            Command::VacateVolume { volume, span } => self.vacate_volume(volume, span, now, fx),
-            Command::AdoptVolume(volume) => self.adopt_volume(&volume, now, fx),
-            Command::PromoteVolume { volume, older } => {
-                Err(self.promote_volume(request, volume, older, now).err()?)
+            Command::CopyVolume { volume, to } => self.keeper(now, fx).copy_volume(&volume, to),
+            Command::GiveVolume { volume, to } => self.keeper(now, fx).give_volume(&volume, to),
+            Command::ReserveVolume { volume, span } => {
+                self.keeper(now, fx).reserve_volume(volume, span)
             }
+            Command::VacateVolume { volume, span } => {
+                self.keeper(now, fx).vacate_volume(volume, span)
+            }
+            Command::AdoptVolume(volume) => self.keeper(now, fx).adopt_volume(&volume),
+            Command::PromoteVolume { volume, older } => Err(self
+                .keeper(now, fx)
+                .promote_volume(request, volume, older)
+                .err()?),
             Command::SetProject {
                 name,
                 weight,
@@ -700,22 +701,7 @@ impl Engine {
         fx: &'a mut Effects,
     ) -> (&'a mut Owner, &'a mut Host, Ctx<'a>) {
         self.touched = true;
-        let ctx = Ctx {
-            now,
-            me: self.gossip.me(),
-            config: &self.config,
-            gossip: &self.gossip,
-            knowledge: &self.knowledge,
-            group: &self.group,
-            full_scouts: &self.full_scouts,
-            volumes: &self.volumes,
-            projects: &self.projects,
-            proofs: &mut self.proofs,
-            rng: &mut self.rng,
-            fx,
-            local: &mut self.local,
-            unlinked: &mut self.unlinked,
-        };
+        let ctx = context!(self, now, fx, &self.volumes);
         (&mut self.owner, &mut self.host, ctx)
     }
 }

@@ -41,10 +41,6 @@ mod testing;
 mod text;
 pub mod trust;
 mod versions;
-mod volume_copies;
-mod volume_data;
-mod volume_groups;
-mod volume_nodes;
 mod volumes;
 
 pub use batch::{BatchCommand, OpenOffer};

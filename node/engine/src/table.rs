@@ -4,9 +4,13 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
+use rand::seq::IteratorRandom;
 use serde::Serialize;
-use starling_wire::codec;
+use starling_gossip::{Gossip, MemberState};
 use starling_wire::jobs::JobMessage;
+use starling_wire::{NodeId, codec};
+
+use crate::context::Ctx;
 
 pub(crate) trait Row: Clone + PartialEq + Serialize {
     type Key: Ord + std::fmt::Debug;
@@ -68,4 +72,41 @@ impl<R: Row> Table<R> {
     pub(crate) fn encoded(&self) -> Vec<u8> {
         codec::encode(&self.rows())
     }
+}
+
+impl Ctx<'_> {
+    /// Pushes changed rows, which came `from` a peer or from this node.
+    pub(crate) fn push_rows<R: Row>(&mut self, rows: &[R], from: Option<NodeId>) {
+        let mut peers = gossip_targets(self.gossip, from, R::SINCE);
+        if from.is_some() && peers.len() > R::FANOUT {
+            peers = peers.into_iter().sample(self.rng, R::FANOUT);
+        }
+        for peer in peers {
+            self.send_rows(rows, peer);
+        }
+    }
+
+    pub(crate) fn send_rows<R: Row>(&mut self, rows: &[R], peer: NodeId) {
+        for chunk in rows.chunks(R::PER_MESSAGE) {
+            self.send(peer, R::message(chunk.to_vec()));
+        }
+    }
+}
+
+/// The peers to which an entry received `from` a node is forwarded. None in a fully linked cluster, where the
+/// sender reaches all of them.
+pub(crate) fn gossip_targets(gossip: &Gossip, from: Option<NodeId>, since: u32) -> Vec<NodeId> {
+    let me = gossip.me();
+    let members = gossip.members();
+    let others = members.filter(|member| member.node != me && Some(member.node) != from);
+    let others: Vec<_> = others
+        .filter(|member| member.state != MemberState::Left)
+        .collect();
+    if from.is_some() && others.iter().all(|member| member.linked) {
+        return Vec::new();
+    }
+    let peers = others
+        .iter()
+        .filter(|member| member.linked && member.fixed.is_some_and(|it| it.protocol >= since));
+    peers.map(|member| member.node).collect()
 }

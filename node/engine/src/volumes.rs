@@ -1,6 +1,12 @@
 //! The table of the homes of named volumes. The first task that uses a volume makes its node the volume's home. Every
 //! node stores the whole table, so a home is remembered while it is unreachable and across restarts.
 
+pub(crate) mod copies;
+pub(crate) mod data;
+pub(crate) mod groups;
+pub(crate) mod keeper;
+pub(crate) mod nodes;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -10,9 +16,9 @@ use starling_wire::volumes::MAX_NAME;
 use starling_wire::{JobSpec, NodeId, StaticHash, Time, VolumeCopy, VolumeHome};
 
 use crate::table::{Row, Table};
-use crate::volume_copies::VolumeCopies;
-use crate::volume_data::{Fault, LocalVolume, LocalVolumes};
-use crate::volume_groups::{Group, groups};
+use crate::volumes::copies::VolumeCopies;
+use crate::volumes::data::{Fault, LocalVolume, LocalVolumes};
+use crate::volumes::groups::{Group, groups};
 
 /// Maximum number of volumes in the table. Further volumes do not bind their tasks.
 const MAX_VOLUMES: usize = 16_384;

@@ -82,13 +82,13 @@ impl Engine {
             );
         }
         if from != self.gossip.me() {
-            self.send_rows(&newer, from, now, fx);
+            self.split(now, fx).2.send_rows(&newer, from);
         }
         if !changed.is_empty() {
             let stored = changed.iter().filter(|entry| entry.version > 0);
             fx.saves.extend(stored.map(saved::save_project));
             // An owner sends an appointment only to the ledger, so every change is forwarded.
-            self.push_rows(&changed, None, now, fx);
+            self.split(now, fx).2.push_rows(&changed, None);
             self.owner.on_projects_changed();
         }
     }

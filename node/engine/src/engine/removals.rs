@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use starling_gossip::MemberState;
 use starling_wire::jobs::JobMessage;
 use starling_wire::removals::{Removal, RemovalMessage};
 use starling_wire::{NodeId, SpecError, Time};
@@ -60,7 +61,7 @@ impl Engine {
     ) -> Result<Reply, CommandError> {
         let fixed = self.gossip.member(&node).and_then(|member| member.fixed);
         let name = fixed.map_or_else(|| node.short(), |fixed| fixed.name.clone());
-        if self.is_live(&node) {
+        if self.gossip.state(&node).is_some_and(MemberState::is_live) {
             let remedy =
                 format!("`starling leave {name}` moves its tasks away and stops its daemon");
             Err(SpecError::new(
@@ -119,7 +120,7 @@ impl Engine {
         }
         fx.saves
             .push(saved::save_removals(&self.removals.entries.rows()));
-        self.push_rows(&entries, from, now, fx);
+        self.split(now, fx).2.push_rows(&entries, from);
         for node in before {
             if !self
                 .removals

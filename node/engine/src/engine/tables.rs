@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::seq::IteratorRandom;
-use starling_gossip::MemberState;
 use starling_wire::jobs::JobMessage;
 use starling_wire::removals::{Removal, RemovalMessage};
 use starling_wire::sharing::{ProjectEntry, SharingMessage};
@@ -13,6 +12,7 @@ use starling_wire::trust::TrustMessage;
 use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
 
 use super::Engine;
+use crate::context::context;
 use crate::effect::Effects;
 use crate::table::Row;
 
@@ -137,63 +137,18 @@ impl Engine {
         now: Time,
         fx: &mut Effects,
     ) {
+        let mut ctx = context!(self, now, fx, &self.volumes);
         match kind {
-            Kind::Homes => self.send_rows(&self.volumes.homes.rows(), peer, now, fx),
-            Kind::Copies => self.send_rows(&self.volumes.copies.known.rows(), peer, now, fx),
-            Kind::Projects => self.send_rows(&self.projects.entries.rows(), peer, now, fx),
-            Kind::Removals => self.send_rows(&self.removals.entries.rows(), peer, now, fx),
+            Kind::Homes => ctx.send_rows(&self.volumes.homes.rows(), peer),
+            Kind::Copies => ctx.send_rows(&self.volumes.copies.known.rows(), peer),
+            Kind::Projects => ctx.send_rows(&self.projects.entries.rows(), peer),
+            Kind::Removals => ctx.send_rows(&self.removals.entries.rows(), peer),
             Kind::Log => {}
         }
+        self.touched = true;
         if asks {
             let message = self.checksum(kind, true);
             self.split(now, fx).2.send(peer, message);
         }
-    }
-
-    /// Pushes changed rows, which came `from` a peer or from this node.
-    pub(super) fn push_rows<R: Row>(
-        &mut self,
-        rows: &[R],
-        from: Option<NodeId>,
-        now: Time,
-        fx: &mut Effects,
-    ) {
-        let mut peers = self.gossip_targets(from, R::SINCE);
-        if from.is_some() && peers.len() > R::FANOUT {
-            peers = peers.into_iter().sample(&mut self.rng, R::FANOUT);
-        }
-        for peer in peers {
-            self.send_rows(rows, peer, now, fx);
-        }
-    }
-
-    pub(super) fn send_rows<R: Row>(
-        &mut self,
-        rows: &[R],
-        peer: NodeId,
-        now: Time,
-        fx: &mut Effects,
-    ) {
-        for chunk in rows.chunks(R::PER_MESSAGE) {
-            self.split(now, fx).2.send(peer, R::message(chunk.to_vec()));
-        }
-    }
-
-    /// The peers to which an entry received `from` a node is forwarded. None in a fully linked cluster, where the
-    /// sender reaches all of them.
-    pub(super) fn gossip_targets(&self, from: Option<NodeId>, since: u32) -> Vec<NodeId> {
-        let me = self.gossip.me();
-        let members = self.gossip.members();
-        let others = members.filter(|member| member.node != me && Some(member.node) != from);
-        let others: Vec<_> = others
-            .filter(|member| member.state != MemberState::Left)
-            .collect();
-        if from.is_some() && others.iter().all(|member| member.linked) {
-            return Vec::new();
-        }
-        let peers = others
-            .iter()
-            .filter(|member| member.linked && member.fixed.is_some_and(|it| it.protocol >= since));
-        peers.map(|member| member.node).collect()
     }
 }

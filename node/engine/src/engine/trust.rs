@@ -17,6 +17,7 @@ use super::Engine;
 use super::tables::Kind;
 use crate::effect::{Effect, Effects};
 use crate::saved::{self, Saved, SavedError};
+use crate::table::gossip_targets;
 use crate::trust::{Log, Mode, Roster, TrustCommand, TrustError, reinstates};
 
 /// Time in which a peer that is not a member must present its admission.
@@ -198,7 +199,7 @@ impl Engine {
     fn spread_entries(&mut self, stored: usize, from: Option<NodeId>, fx: &mut Effects) {
         let (log, before) = (&self.trust.log, self.gossip.roster());
         let roster = log.roster();
-        let mut peers = self.gossip_targets(None, Kind::Log.since());
+        let mut peers = gossip_targets(&self.gossip, None, Kind::Log.since());
         // A node that stops its tasks when it is expelled leaves no duplicates behind.
         for peer in &peers {
             let expulsion = roster.expelled().get(peer);

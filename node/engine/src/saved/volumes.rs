@@ -4,10 +4,10 @@ use serde::Serialize;
 
 use super::{Saved, SavedError, bad_key, put, remove, value_of};
 use crate::effect::Save;
-use crate::volume_copies::Older;
-use crate::volume_data::Record;
-use crate::volume_groups::Usage;
 use crate::volumes::Volumes;
+use crate::volumes::copies::Older;
+use crate::volumes::data::Record;
+use crate::volumes::groups::Usage;
 
 const RECORD: &[u8] = b"x/d/";
 const USAGE: &[u8] = b"x/u/";

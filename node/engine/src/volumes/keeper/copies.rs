@@ -4,21 +4,22 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use starling_gossip::Gossip;
 use starling_placement::Resources;
 use starling_placement::select::Purpose;
 use starling_wire::{NodeId, StaticHash, Time, VolumeCopy, VolumePart};
 
-use super::Engine;
-use super::volumes::{RETRY_DELAY, report};
+use super::{Keeper, RETRY_DELAY};
 use crate::demand::Demand;
-use crate::effect::{CommandError, Effect, Effects, EventKind, Inside, Reply, VolumeEffect};
+use crate::effect::{CommandError, Effect, EventKind, Inside, Reply, VolumeEffect};
 use crate::host::VolumeUsers;
 use crate::input::VolumeCheck;
 use crate::saved;
-use crate::volume_copies::Sending;
-use crate::volume_data::LocalVolume;
-use crate::volume_groups::Group;
-use crate::volume_nodes::{self, eligible};
+use crate::volumes::Volumes;
+use crate::volumes::copies::Sending;
+use crate::volumes::data::LocalVolume;
+use crate::volumes::groups::Group;
+use crate::volumes::nodes::{self, eligible};
 
 /// Delay between the end of the last task and the final copy. A restart or an update begins its task sooner.
 const FINAL_COPY_DELAY: Duration = Duration::from_secs(2);
@@ -27,63 +28,25 @@ const STARTUP_DELAY: Duration = Duration::from_secs(10);
 /// A copy is overdue when it is late by its interval, and by at least this.
 const MIN_OVERDUE_DELAY: Duration = Duration::from_secs(20);
 
-impl Engine {
-    /// Whether a volume of this node has writes that are in no copy, and another node could take one. A node that
-    /// leaves waits for that.
-    pub fn final_copies_pending(&self, now: Time) -> bool {
-        self.volumes.groups().iter().any(|group| {
-            let is_sending = self.volumes.copies.sending(&group.volumes[0]).is_some();
-            let volumes = || self.volumes.members(group);
+impl Volumes {
+    pub(crate) fn final_copies_pending(&self, gossip: &Gossip, now: Time) -> bool {
+        self.groups().iter().any(|group| {
+            let is_sending = self.copies.sending(&group.volumes[0]).is_some();
+            let volumes = || self.members(group);
             let is_wanted = volumes().any(|volume| volume.record.copied.is_none());
             let is_possible = volumes().all(|v| !v.final_failed && v.fault().is_none());
-            is_wanted && is_possible && (is_sending || !self.targets(group, true, now).is_empty())
+            is_wanted
+                && is_possible
+                && (is_sending || !self.targets(group, true, gossip, now).is_empty())
         })
-    }
-
-    /// Begins the copy of a group if it is due.
-    pub(super) fn copy_group(
-        &mut self,
-        group: &Group,
-        users: &VolumeUsers,
-        now: Time,
-        fx: &mut Effects,
-    ) {
-        let is_busy = group.volumes.iter().any(|name| {
-            self.volumes.copies.is_busy(name)
-                || self.volumes.is_reserved_volume(name, now)
-                || self.volumes.unavailable(name).is_some()
-        });
-        let tasks = group.volumes.iter().filter_map(|name| users.get(name));
-        let mut tasks = tasks.flatten().peekable();
-        let is_final = tasks.peek().is_none();
-        // A task that is starting cannot be frozen yet, and one that is stopping gets a final copy.
-        let is_awaited = || group.volumes.iter().any(|n| self.host.user_of(n).is_some());
-        if is_busy || !tasks.all(|task| task.is_running) || (is_final && is_awaited()) {
-            return;
-        }
-        let has_booted = now.since(self.host.started()) >= STARTUP_DELAY;
-        let is_hurried = self.host.is_leaving() || self.volumes.local.hands_over;
-        let may_begin = self.volumes.members(group).all(|volume| {
-            let is_first_final = is_final && volume.record.copied.is_none() && !volume.final_failed;
-            let has_settled =
-                is_hurried || (has_booted && now.since(volume.idle_since) >= FINAL_COPY_DELAY);
-            (is_first_final || volume.retry <= now) && (has_settled || !is_final)
-        });
-        if !may_begin {
-            return;
-        }
-        let to = self.targets(group, is_final, now);
-        if !to.is_empty() {
-            self.send_volumes(group.volumes.clone(), (to, true), users, now, fx);
-        }
     }
 
     /// The nodes with copies of a group, and the time of each node's oldest one; zero if a volume is missing there.
     pub(super) fn holders(&self, volumes: &[String]) -> BTreeMap<NodeId, Time> {
-        let copies = volumes.iter().flat_map(|name| self.volumes.copies_of(name));
+        let copies = volumes.iter().flat_map(|name| self.copies_of(name));
         let oldest = |node: NodeId| {
             let taken = volumes.iter().map(|name| {
-                let mut copies = self.volumes.copies_of(name);
+                let mut copies = self.copies_of(name);
                 copies.find(|copy| copy.node == node).map(|copy| copy.taken)
             });
             (node, taken.min().flatten().unwrap_or_default())
@@ -92,24 +55,26 @@ impl Engine {
     }
 
     /// The nodes that are to get a new copy of a group; none if no copy is due.
-    fn targets(&self, group: &Group, is_final: bool, now: Time) -> BTreeSet<NodeId> {
-        let date = self.gossip.date_at(now);
+    fn targets(
+        &self,
+        group: &Group,
+        is_final: bool,
+        gossip: &Gossip,
+        now: Time,
+    ) -> BTreeSet<NodeId> {
+        let date = gossip.date_at(now);
         let is_recent = |taken: Time| taken > Time::ZERO && date.since(taken) < group.every;
         let is_current = |taken: Time| {
-            self.volumes.members(group).all(|volume| {
+            self.members(group).all(|volume| {
                 let has_all = volume.record.copied.is_some_and(|copied| taken >= copied);
                 !volume.is_urgent && if is_final { has_all } else { is_recent(taken) }
             })
         };
-        let (holders, gossip, hands_over) = (
-            self.holders(&group.volumes),
-            &self.gossip,
-            self.volumes.local.hands_over,
-        );
-        let mut tiers = volume_nodes::tiers(
+        let (holders, hands_over) = (self.holders(&group.volumes), self.local.hands_over);
+        let mut tiers = nodes::tiers(
             Purpose::Copy,
             group.need(),
-            volume_nodes::peers(gossip),
+            nodes::peers(gossip),
             |node| holders.contains_key(node),
             gossip,
         );
@@ -142,14 +107,56 @@ impl Engine {
         to.into_iter().collect()
     }
 
+    /// Why a group has no current copies, if that is known.
+    pub(crate) fn copy_problem(&self, group: &Group, gossip: &Gossip) -> Option<String> {
+        let has_target = !eligible(Purpose::Copy, group.need(), gossip).is_empty();
+        let none = "no other node is reachable, accepts tasks and meets the job's constraints";
+        let error = self.members(group).find_map(|v| v.error.clone());
+        (!has_target).then(|| none.to_owned()).or(error)
+    }
+}
+
+impl Keeper<'_> {
+    /// Begins the copy of a group if it is due.
+    pub(super) fn copy_group(&mut self, group: &Group, users: &VolumeUsers) {
+        let now = self.now;
+        let is_busy = group.volumes.iter().any(|name| {
+            self.volumes.copies.is_busy(name)
+                || self.volumes.is_reserved_volume(name, now)
+                || self.volumes.unavailable(name).is_some()
+        });
+        let tasks = group.volumes.iter().filter_map(|name| users.get(name));
+        let mut tasks = tasks.flatten().peekable();
+        let is_final = tasks.peek().is_none();
+        // A task that is starting cannot be frozen yet, and one that is stopping gets a final copy.
+        let is_awaited = || group.volumes.iter().any(|n| self.host.user_of(n).is_some());
+        if is_busy || !tasks.all(|task| task.is_running) || (is_final && is_awaited()) {
+            return;
+        }
+        let has_booted = now.since(self.host.started()) >= STARTUP_DELAY;
+        let is_hurried = self.host.is_leaving() || self.volumes.local.hands_over;
+        let may_begin = self.volumes.members(group).all(|volume| {
+            let is_first_final = is_final && volume.record.copied.is_none() && !volume.final_failed;
+            let has_settled =
+                is_hurried || (has_booted && now.since(volume.idle_since) >= FINAL_COPY_DELAY);
+            (is_first_final || volume.retry <= now) && (has_settled || !is_final)
+        });
+        if !may_begin {
+            return;
+        }
+        let to = self.volumes.targets(group, is_final, self.gossip, now);
+        if !to.is_empty() {
+            self.send_volumes(group.volumes.clone(), (to, true), users);
+        }
+    }
+
     fn send_volumes(
         &mut self,
         volumes: Vec<String>,
         (to, is_scheduled): (BTreeSet<NodeId>, bool),
         users: &VolumeUsers,
-        now: Time,
-        fx: &mut Effects,
     ) {
+        let now = self.now;
         let mut before: Vec<Inside> = Vec::new();
         for name in &volumes {
             for user in users.get(name).into_iter().flatten() {
@@ -168,7 +175,7 @@ impl Engine {
         }
         let homes = volumes.iter().filter_map(|name| self.volumes.get(name));
         let terms = homes.map(|home| (home.volume.clone(), home.term)).collect();
-        let holders = self.holders(&volumes);
+        let holders = self.volumes.holders(&volumes);
         let sending = Sending {
             terms,
             taken: self
@@ -186,7 +193,7 @@ impl Engine {
             has_failed: false,
         };
         self.volumes.copies.sending.push(sending);
-        fx.now.push(Effect::Volume(VolumeEffect::Copy {
+        self.ctx.fx.now.push(Effect::Volume(VolumeEffect::Copy {
             volumes,
             to: to.into_iter().collect(),
             before,
@@ -194,13 +201,7 @@ impl Engine {
     }
 
     /// Copies a local volume and the rest of its group to another node, on a user's request.
-    pub(super) fn copy_volume(
-        &mut self,
-        volume: &str,
-        to: NodeId,
-        now: Time,
-        fx: &mut Effects,
-    ) -> Result<Reply, CommandError> {
+    pub(crate) fn copy_volume(&mut self, volume: &str, to: NodeId) -> Result<Reply, CommandError> {
         let refused = |problem: &str| Err(not_copied(volume, problem));
         if !self.volumes.local.is_home(volume) || to == self.gossip.me() {
             return refused("it is stored on another node, or the destination is already its home");
@@ -216,34 +217,31 @@ impl Engine {
             return refused(&reason);
         }
         let any = Demand::new(Resources::default()).need();
-        if !eligible(Purpose::Copy, any, &self.gossip).contains(&to) {
+        if !eligible(Purpose::Copy, any, self.gossip).contains(&to) {
             return refused(
                 "the destination is unreachable, is draining, cannot write to its disk or runs an older version",
             );
         }
         let users = self.host.volume_users();
-        self.send_volumes(volumes, ([to].into(), false), &users, now, fx);
+        self.send_volumes(volumes, ([to].into(), false), &users);
         Ok(Reply::Done)
     }
 
     /// Discards the copy in progress that includes this volume.
-    pub(super) fn cancel_copy(&mut self, volume: &str, reason: &str, fx: &mut Effects) {
+    pub(super) fn cancel_copy(&mut self, volume: &str, reason: &str) {
         let sending = self.volumes.copies.sending_mut(volume);
         if let Some(sending) = sending.filter(|sending| sending.cancelled.is_none()) {
             sending.cancelled = Some(reason.to_owned());
             let volume = volume.to_owned();
-            fx.now
+            self.ctx
+                .fx
+                .now
                 .push(Effect::Volume(VolumeEffect::CancelCopy { volume }));
         }
     }
 
     /// The volumes have been read, and then checked. The copy counts only if they still had their data.
-    pub(super) fn volumes_captured(
-        &mut self,
-        checks: Vec<VolumeCheck>,
-        now: Time,
-        fx: &mut Effects,
-    ) {
+    pub(super) fn volumes_captured(&mut self, checks: Vec<VolumeCheck>) {
         for check in checks {
             let name = check.volume.clone();
             let Some(sending) = self.volumes.copies.sending_mut(&name) else {
@@ -251,10 +249,10 @@ impl Engine {
             };
             sending.is_captured = true;
             let (begun, form) = (sending.begun, usize::from(check.in_engine));
-            self.judge_check(check, begun, now, fx);
+            self.judge_check(check, begun);
             let volume = self.volumes.local.all.get(&name);
             if let Some(error) = volume.and_then(|volume| volume.checks[form].error.clone()) {
-                self.cancel_copy(&name, &error, fx);
+                self.cancel_copy(&name, &error);
             }
         }
     }
@@ -265,9 +263,8 @@ impl Engine {
         volume: &str,
         to: NodeId,
         copied: Result<Vec<VolumePart>, String>,
-        now: Time,
-        fx: &mut Effects,
     ) {
+        let now = self.now;
         let fixed = self.gossip.member(&to).and_then(|member| member.fixed);
         let host = fixed.map(|fixed| fixed.name.clone()).unwrap_or_default();
         let Some(sending) = self.volumes.copies.sending_mut(volume) else {
@@ -284,7 +281,7 @@ impl Engine {
             if !self.volumes.local.is_home(name) {
                 continue;
             }
-            self.volumes.local.update(name, &mut fx.saves, |volume| {
+            self.update(name, |volume| {
                 if let Some(problem) = problem {
                     volume.error = Some(format!("the copy to {host} failed: {problem}"));
                     volume.retry = now + RETRY_DELAY;
@@ -299,11 +296,11 @@ impl Engine {
         }
         if let Some(problem) = problem {
             let detail = format!("cannot copy volume {}: {problem}", names.join(", "));
-            fx.now.push(report(EventKind::VolumeNotCopied, to, detail));
+            self.report(EventKind::VolumeNotCopied, to, detail);
         }
         let mut news = result.unwrap_or_default();
         news.extend(self.finish_sending(volume));
-        self.learn_copies(news, None, now, fx);
+        self.learn_copies(news, None);
     }
 
     /// Ends a copy that all targets have answered. Returns the removals of the copies that it replaces.
@@ -332,9 +329,9 @@ impl Engine {
     }
 
     /// Reports once when a group has had writes without a copy for too long.
-    pub(super) fn watch_lateness(&mut self, group: &Group, now: Time, fx: &mut Effects) {
-        let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
-        let newest = self.holders(&group.volumes).into_values().max();
+    pub(super) fn watch_lateness(&mut self, group: &Group) {
+        let (me, date) = (self.gossip.me(), self.gossip.date_at(self.now));
+        let newest = self.volumes.holders(&group.volumes).into_values().max();
         let newest = newest.unwrap_or_default();
         let lacks_writes =
             |volume: &&LocalVolume| volume.record.copied.is_none_or(|at| newest < at);
@@ -351,7 +348,7 @@ impl Engine {
             }
         }
         if let Some(since) = late.filter(|_| !was_overdue) {
-            let cause = self.copy_problem(group);
+            let cause = self.volumes.copy_problem(group, self.gossip);
             let detail = format!(
                 "the copy of volume {} on {} is overdue; writes of the last {} are in no copy: {}",
                 group.volumes.join(", "),
@@ -359,27 +356,12 @@ impl Engine {
                 crate::text::duration(date.since(since)),
                 cause.as_deref().unwrap_or("no copy has completed in time"),
             );
-            fx.now
-                .push(report(EventKind::VolumeCopyOverdue, me, detail));
+            self.report(EventKind::VolumeCopyOverdue, me, detail);
         }
     }
 
-    /// Why a group has no current copies, if that is known.
-    pub(super) fn copy_problem(&self, group: &Group) -> Option<String> {
-        let has_target = !eligible(Purpose::Copy, group.need(), &self.gossip).is_empty();
-        let none = "no other node is reachable, accepts tasks and meets the job's constraints";
-        let error = self.volumes.members(group).find_map(|v| v.error.clone());
-        (!has_target).then(|| none.to_owned()).or(error)
-    }
-
     /// Merges entries into the table of copies, then saves and forwards those that are new.
-    pub(super) fn learn_copies(
-        &mut self,
-        mut news: Vec<VolumeCopy>,
-        from: Option<NodeId>,
-        now: Time,
-        fx: &mut Effects,
-    ) {
+    pub(crate) fn learn_copies(&mut self, mut news: Vec<VolumeCopy>, from: Option<NodeId>) {
         let me = self.gossip.me();
         let mut replaced = Vec::new();
         news.retain(|copy| {
@@ -392,10 +374,12 @@ impl Engine {
         if news.is_empty() {
             return;
         }
-        fx.saves.extend(news.iter().map(saved::save_copy));
-        self.volumes.copies.keep_older(&replaced, &mut fx.saves);
-        self.schedule_maintenance(now);
-        self.push_rows(&news, from, now, fx);
+        self.ctx.fx.saves.extend(news.iter().map(saved::save_copy));
+        self.volumes
+            .copies
+            .keep_older(&replaced, &mut self.ctx.fx.saves);
+        self.schedule_maintenance();
+        self.split().2.push_rows(&news, from);
     }
 }
 

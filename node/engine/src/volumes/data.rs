@@ -9,7 +9,7 @@ use starling_wire::{JobSpec, Time};
 use crate::effect::Save;
 use crate::input::{VolumeCheck, VolumeContent};
 use crate::saved::volumes as rows;
-use crate::volume_groups::Usage;
+use crate::volumes::groups::Usage;
 
 /// Maximum number of jobs whose usage is remembered.
 const MAX_USAGES: usize = 4_096;

@@ -7,14 +7,13 @@ use starling_placement::Constraint;
 use starling_wire::update::Order;
 use starling_wire::{JobId, JobSpec, Time, VolumeHome};
 
-use super::Engine;
-use super::volumes::{POLL_INTERVAL, RETRY_DELAY, report};
+use super::{Keeper, POLL_INTERVAL, RETRY_DELAY};
 use crate::effect::{CommandError, Effect, Effects, EventKind, Reply, VolumeEffect};
 use crate::host::VolumeUsers;
 use crate::input::VolumeCheck;
 use crate::saved::volumes as rows;
-use crate::volume_data::{LocalVolume, Seen};
-use crate::volume_groups::is_pinned;
+use crate::volumes::data::{LocalVolume, Seen};
+use crate::volumes::groups::is_pinned;
 
 /// Maximum wait for a rolled-back version to exit. Its update may have been completed across a partition.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -32,10 +31,11 @@ enum Gate {
     Refuse(String),
 }
 
-impl Engine {
+impl Keeper<'_> {
     /// Creates the records of volumes that an earlier version left without one. Copies and held tasks show that data
     /// must exist.
-    pub(super) fn adopt_unrecorded_volumes(&mut self, now: Time, fx: &mut Effects) {
+    pub(super) fn adopt_unrecorded_volumes(&mut self) {
+        let now = self.now;
         let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
         let homes = self.volumes.iter().filter(|home| home.node == Some(me));
         let homes = homes.filter(|home| !self.volumes.local.is_home(&home.volume));
@@ -56,8 +56,7 @@ impl Engine {
             for part in copy.iter().flat_map(|copy| &copy.parts) {
                 expect(part.in_engine, part.size > EMPTY_ARCHIVE);
             }
-            let local = &mut self.volumes.local;
-            local.update(&home.volume, &mut fx.saves, |volume| {
+            self.update(&home.volume, |volume| {
                 let record = &mut volume.record;
                 (record.term, record.seen, record.written) = (Some(home.term), seen, date);
             });
@@ -65,7 +64,8 @@ impl Engine {
     }
 
     /// Updates the local records after volumes have got new homes.
-    pub(super) fn follow_homes(&mut self, news: &[VolumeHome], now: Time, fx: &mut Effects) {
+    pub(super) fn follow_homes(&mut self, news: &[VolumeHome]) {
+        let now = self.now;
         let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
         for home in news {
             let is_home = home.node == Some(me);
@@ -76,8 +76,7 @@ impl Engine {
             let has_pinned_job = specs
                 .any(|spec| is_pinned(spec) && spec.kept_volumes().any(|name| name == home.volume));
             drop(specs);
-            let local = &mut self.volumes.local;
-            local.update(&home.volume, &mut fx.saves, |volume| {
+            self.update(&home.volume, |volume| {
                 let term = is_home.then_some(home.term);
                 let before = std::mem::replace(&mut volume.record.term, term);
                 if is_home {
@@ -89,16 +88,17 @@ impl Engine {
                 (volume.error, volume.retry) = (None, Time::ZERO);
             });
             self.volumes.release(&home.volume);
-            self.volumes.local.prune_usages(&mut fx.saves);
+            self.volumes.local.prune_usages(&mut self.ctx.fx.saves);
             self.volumes.next = Some(now);
         }
     }
 
     /// Marks the volumes of a job as written.
-    pub(super) fn begin_volume_use(&mut self, spec: &JobSpec, now: Time, fx: &mut Effects) {
+    pub(super) fn begin_volume_use(&mut self, spec: &JobSpec) {
+        let now = self.now;
         let date = self.gossip.date_at(now);
         for name in spec.kept_volumes() {
-            self.volumes.local.update(name, &mut fx.saves, |volume| {
+            self.update(name, |volume| {
                 volume.begin_use(spec.container.is_some(), date);
                 volume.record.pinned = is_pinned(spec);
             });
@@ -109,11 +109,11 @@ impl Engine {
     }
 
     /// Starts the tasks that wait for their volumes, or returns them to their owners.
-    pub(super) fn release_starts(&mut self, users: &VolumeUsers, now: Time, fx: &mut Effects) {
+    pub(super) fn release_starts(&mut self, users: &VolumeUsers) {
         for (task, spec, since) in self.host.delayed_starts() {
             if awaits_rollback(task.job, &spec, users) {
-                if now.since(since) > ROLLBACK_TIMEOUT {
-                    let (_, host, mut ctx) = self.split(now, fx);
+                if self.now.since(since) > ROLLBACK_TIMEOUT {
+                    let (_, host, mut ctx) = self.split();
                     host.release_start(
                         task,
                         Some("a later version still uses its volume".to_owned()),
@@ -124,7 +124,7 @@ impl Engine {
             }
             let mut gate = Gate::Open;
             for name in spec.kept_volumes() {
-                let next = self.gate(name, (&spec, since), users, now, fx);
+                let next = self.gate(name, (&spec, since), users);
                 if !matches!((&gate, &next), (Gate::Refuse(_), _) | (_, Gate::Open)) {
                     gate = next;
                 }
@@ -133,23 +133,17 @@ impl Engine {
                 Gate::Wait => continue,
                 Gate::Refuse(reason) => Some(reason),
                 Gate::Open => {
-                    self.begin_volume_use(&spec, now, fx);
+                    self.begin_volume_use(&spec);
                     None
                 }
             };
-            let (_, host, mut ctx) = self.split(now, fx);
+            let (_, host, mut ctx) = self.split();
             host.release_start(task, refusal, &mut ctx);
         }
     }
 
-    fn gate(
-        &mut self,
-        name: &str,
-        (spec, since): (&JobSpec, Time),
-        users: &VolumeUsers,
-        now: Time,
-        fx: &mut Effects,
-    ) -> Gate {
+    fn gate(&mut self, name: &str, (spec, since): (&JobSpec, Time), users: &VolumeUsers) -> Gate {
+        let now = self.now;
         if let Some(reason) = self.volumes.unavailable(name) {
             return Gate::Refuse(format!("its volume {name} is unavailable: {reason}"));
         }
@@ -167,7 +161,7 @@ impl Engine {
         if volume.record.term.is_some() && volume.record.seen[form].is_some() {
             let checks = &volume.checks[form];
             if checks.last.is_none_or(|begun| begun < since) {
-                begin_check(name, volume, in_engine, now, fx);
+                begin_check(name, volume, in_engine, now, self.ctx.fx);
                 return Gate::Wait;
             }
             if let Some(error) = &checks.error {
@@ -179,13 +173,14 @@ impl Engine {
             if now.since(since) < CAPTURE_TIMEOUT {
                 return Gate::Wait;
             }
-            self.cancel_copy(name, "a task started during the copy", fx);
+            self.cancel_copy(name, "a task started during the copy");
         }
         Gate::Open
     }
 
     /// Notes which volumes are in use, begins the checks that are due, and sets stale data aside.
-    pub(super) fn check_volumes(&mut self, users: &VolumeUsers, now: Time, fx: &mut Effects) {
+    pub(super) fn check_volumes(&mut self, users: &VolumeUsers) {
+        let now = self.now;
         let has_engine = Constraint::runs_containers().met_by(&self.gossip.my_fixed().labels);
         let names: Vec<String> = self.volumes.local.all.keys().cloned().collect();
         for name in names {
@@ -206,12 +201,12 @@ impl Engine {
             if volume.record.term.is_some() {
                 for in_engine in [false, true] {
                     if is_check_due(volume, in_engine, now) {
-                        begin_check(&name, volume, in_engine, now, fx);
+                        begin_check(&name, volume, in_engine, now, self.ctx.fx);
                     }
                 }
             } else if !in_use && !volume.record.invalid {
                 self.volumes.local.all.remove(&name);
-                fx.saves.push(rows::save_record(&name, None));
+                self.ctx.fx.saves.push(rows::save_record(&name, None));
             } else if !has_engine && volume.record.seen[usize::from(true)].is_some() {
                 // After a reboot the container runtime may start later than the daemon.
                 let error = "its old data is in a container runtime that is not responding";
@@ -224,34 +219,28 @@ impl Engine {
                     volume: name,
                     aside,
                 };
-                fx.now.push(Effect::Volume(clear));
+                self.ctx.fx.now.push(Effect::Volume(clear));
             }
         }
     }
 
     /// Handles the answer to [`VolumeEffect::Check`].
-    pub(super) fn volume_checked(&mut self, check: VolumeCheck, now: Time, fx: &mut Effects) {
+    pub(super) fn volume_checked(&mut self, check: VolumeCheck) {
         let volume = self.volumes.local.all.get_mut(&check.volume);
         let checks = volume.map(|volume| &mut volume.checks[usize::from(check.in_engine)]);
         if let Some(begun) = checks.and_then(|checks| checks.pending.take()) {
-            self.judge_check(check, begun, now, fx);
+            self.judge_check(check, begun);
         }
     }
 
     /// Compares the result of a check with the record. Tasks stop if the data is lost.
-    pub(super) fn judge_check(
-        &mut self,
-        check: VolumeCheck,
-        begun: Time,
-        now: Time,
-        fx: &mut Effects,
-    ) {
+    pub(super) fn judge_check(&mut self, check: VolumeCheck, begun: Time) {
         let name = check.volume.clone();
         if !self.volumes.local.is_home(&name) || self.volumes.copies.promotion(&name).is_some() {
             return;
         }
         let has_copies = self.volumes.copies_of(&name).next().is_some();
-        let faults = self.volumes.local.update(&name, &mut fx.saves, |volume| {
+        let faults = self.update(&name, |volume| {
             let before = volume.fault();
             volume.checked(check, begun, has_copies);
             (before, volume.fault())
@@ -261,14 +250,14 @@ impl Engine {
             (None, Some(fault)) => {
                 let reason = self.volumes.unavailable(&name).unwrap_or_default();
                 let detail = format!("volume {name} on {host} is unavailable: {reason}");
-                fx.now.push(report(EventKind::VolumeDataLost, me, detail));
-                self.cancel_copy(&name, fault.text(), fx);
-                let (_, host, mut ctx) = self.split(now, fx);
+                self.report(EventKind::VolumeDataLost, me, detail);
+                self.cancel_copy(&name, fault.text());
+                let (_, host, mut ctx) = self.split();
                 host.vacate_volume(&name, fault.text(), &mut ctx);
             }
             (Some(_), None) => {
                 let detail = format!("the data of volume {name} is available again on {host}");
-                fx.now.push(report(EventKind::VolumeRestored, me, detail));
+                self.report(EventKind::VolumeRestored, me, detail);
                 self.host.volume_freed();
             }
             _ => {}
@@ -276,13 +265,7 @@ impl Engine {
     }
 
     /// Handles the answer to [`VolumeEffect::Clear`].
-    pub(super) fn volume_cleared(
-        &mut self,
-        name: &str,
-        result: Result<Vec<String>, String>,
-        now: Time,
-        fx: &mut Effects,
-    ) {
+    pub(super) fn volume_cleared(&mut self, name: &str, result: Result<Vec<String>, String>) {
         let (me, host) = (self.gossip.me(), &self.gossip.my_fixed().name);
         let Some(volume) = self.volumes.local.all.get_mut(name) else {
             return;
@@ -291,44 +274,39 @@ impl Engine {
         match result {
             Ok(leftovers) => {
                 self.volumes.local.all.remove(name);
-                fx.saves.push(rows::save_record(name, None));
+                self.ctx.fx.saves.push(rows::save_record(name, None));
                 for leftover in leftovers {
                     let detail = format!(
                         "{host} is no longer the home of volume {name}, and keeps its old data as {leftover}"
                     );
-                    fx.now.push(report(EventKind::VolumeSetAside, me, detail));
+                    self.report(EventKind::VolumeSetAside, me, detail);
                 }
                 self.host.volume_freed();
             }
             Err(error) => {
                 let error = format!("its old data on {host} cannot be set aside: {error}");
                 tracing::warn!(volume = name, %error, "stale volume data remains");
-                (volume.error, volume.retry) = (Some(error), now + RETRY_DELAY);
+                (volume.error, volume.retry) = (Some(error), self.now + RETRY_DELAY);
             }
         }
     }
 
     /// A user declares the data on this node to be the volume.
-    pub(super) fn adopt_volume(
-        &mut self,
-        name: &str,
-        now: Time,
-        fx: &mut Effects,
-    ) -> Result<Reply, CommandError> {
+    pub(crate) fn adopt_volume(&mut self, name: &str) -> Result<Reply, CommandError> {
+        let now = self.now;
         if self.volumes.is_changing(name) {
             return Err(CommandError::Volume {
                 volume: name.to_owned(),
                 problem: "its data on this node is being replaced; retry in a moment".to_owned(),
             });
         }
-        self.cancel_copy(name, "its data was replaced", fx);
+        self.cancel_copy(name, "its data was replaced");
         if self.volumes.local.is_home(name) {
             let date = self.gossip.date_at(now);
-            let local = &mut self.volumes.local;
-            local.update(name, &mut fx.saves, |volume| volume.accept(now, date));
+            self.update(name, |volume| volume.accept(now, date));
         } else {
             let why = "a user adopted the data there".to_owned();
-            self.become_home(&[(name, why)], now, fx);
+            self.become_home(&[(name, why)]);
         }
         self.host.volume_freed();
         self.volumes.next = Some(now);

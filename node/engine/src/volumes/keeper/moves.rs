@@ -8,40 +8,36 @@ use starling_placement::select::Purpose;
 use starling_wire::jobs::JobMessage;
 use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
 
-use super::Engine;
-use super::volume_copies::not_copied;
-use super::volumes::{RETRY_DELAY, report};
+use super::copies::not_copied;
+use super::{Keeper, RETRY_DELAY};
 use crate::demand::least_need_of;
-use crate::effect::{CommandError, Effects, EventKind, Reply};
+use crate::effect::{CommandError, EventKind, Reply};
 use crate::job::Job;
 use crate::saved::volumes as rows;
 use crate::versions::knows_v7;
-use crate::volume_copies::Handover;
-use crate::volume_groups::Group;
-use crate::volume_nodes;
+use crate::volumes::copies::Handover;
+use crate::volumes::groups::Group;
+use crate::volumes::nodes;
 
 /// Interval at which a handover is requested again.
 const RESEND_INTERVAL: Duration = Duration::from_secs(5);
 /// How long no task may use a volume after such a request: the other node may be promoting its copy.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl Engine {
-    pub(super) fn is_live(&self, node: &NodeId) -> bool {
-        self.gossip.state(node).is_some_and(MemberState::is_live)
-    }
-
+impl Keeper<'_> {
     /// Requests the promotion of copies whose home has been unreachable for longer than `lost_after`, for the jobs that
     /// this node acts for.
-    pub(super) fn replace_homes(&mut self, now: Time, fx: &mut Effects) {
-        let gossip = &self.gossip;
+    pub(super) fn replace_homes(&mut self) {
+        let now = self.now;
+        let gossip = self.gossip;
         // The minority side of a partition declares no home lost, because the other side still uses it.
         let members = gossip.members();
         let members = members.filter(|member| member.state != MemberState::Left);
         let mut absent = std::mem::take(&mut self.volumes.copies.absent);
-        absent.retain(|node, _| !self.is_live(node));
+        absent.retain(|node, _| !self.ctx.is_alive(node));
         let is_minority = 2 * gossip.live_count() < members.count();
         let mut requests = Vec::new();
-        for job in self.owner.jobs().values().filter(|_| !is_minority) {
+        for job in self.owner.records().filter(|_| !is_minority) {
             let policies = job.spec.volume_copies.values();
             let Some(lost_after) = policies.filter_map(|policy| policy.lost_after_ms).max() else {
                 continue;
@@ -69,7 +65,11 @@ impl Engine {
                 }
             }
             // The other side may have more owners than this one.
-            let seen = job.owners.iter().filter(|node| self.is_live(node)).count();
+            let seen = job
+                .owners
+                .iter()
+                .filter(|node| self.ctx.is_alive(node))
+                .count();
             if is_due
                 && !lost.is_empty()
                 && 2 * seen >= job.owners.len()
@@ -80,7 +80,7 @@ impl Engine {
         }
         self.volumes.copies.absent = absent;
         for (node, volume, term) in requests {
-            let (_, _, mut ctx) = self.split(now, fx);
+            let (_, _, mut ctx) = self.split();
             ctx.send(node, JobMessage::TakeVolume { volume, term });
         }
     }
@@ -88,14 +88,14 @@ impl Engine {
     /// The one node that is to take all lost volumes of a job. None if one of them has no reachable copy, or if no
     /// node could run the job.
     fn successor(&self, job: &Job, lost: &[&VolumeHome]) -> Option<NodeId> {
-        let (spec, gossip) = (&job.spec, &self.gossip);
+        let (spec, gossip) = (&job.spec, self.gossip);
         let mut holders: BTreeMap<NodeId, (usize, Time)> = BTreeMap::new();
         for home in lost {
             self.volumes
                 .copies
-                .newest(home, |node| self.is_live(node))?;
+                .newest(home, |node| self.ctx.is_alive(node))?;
             let copies = self.volumes.copies_of(&home.volume);
-            for copy in copies.filter(|copy| self.is_live(&copy.node)) {
+            for copy in copies.filter(|copy| self.ctx.is_alive(&copy.node)) {
                 let (count, taken) = holders.entry(copy.node).or_insert((0, copy.taken));
                 (*count, *taken) = (*count + 1, copy.taken.min(*taken));
             }
@@ -103,7 +103,7 @@ impl Engine {
         // Since version 7 a node fetches the copies that it lacks.
         let can_take = |node: &NodeId| {
             let has_all = holders.get(node).is_some_and(|(n, _)| *n == lost.len());
-            self.is_live(node) && (has_all || self.is_v7(node))
+            self.ctx.is_alive(node) && (has_all || self.is_v7(node))
         };
         // If some volumes of the job are promoted already, the others follow them.
         let mut homes = spec.binding_volumes().filter_map(|n| self.volumes.home(n));
@@ -115,7 +115,7 @@ impl Engine {
         let members = gossip
             .members()
             .filter(|it| can_take(&it.node) && is_entitled(&it.node));
-        let tiers = volume_nodes::tiers(
+        let tiers = nodes::tiers(
             Purpose::Home,
             least_need_of(spec),
             members,
@@ -136,22 +136,23 @@ impl Engine {
     }
 
     /// This node begins or ends draining. Its volumes are copied at once, and move if the drain has a deadline.
-    pub(super) fn drain_volumes(&mut self, on: bool, moves: bool, now: Time, fx: &mut Effects) {
+    pub(crate) fn drain_volumes(&mut self, on: bool, moves: bool) {
         let local = &mut self.volumes.local;
         if local.hands_over != (on && moves) {
             local.hands_over = on && moves;
-            fx.saves.push(rows::save_hands_over(on && moves));
+            self.ctx.fx.saves.push(rows::save_hands_over(on && moves));
         }
         for volume in local.all.values_mut().filter(|volume| on && volume.in_use) {
             volume.is_urgent = true;
         }
         if !local.all.is_empty() {
-            self.volumes.next = Some(now);
+            self.volumes.next = Some(self.now);
         }
     }
 
     /// Begins to hand a group over if this node drains, no task uses it, and another node has all its writes.
-    pub(super) fn hand_over_group(&mut self, group: &Group, now: Time) {
+    pub(super) fn hand_over_group(&mut self, group: &Group) {
+        let now = self.now;
         if !self.volumes.local.hands_over || !group.is_movable || self.host.is_leaving() {
             return;
         }
@@ -164,8 +165,8 @@ impl Engine {
             let mut volumes = self.volumes.members(group);
             volumes.all(|v| v.retry <= now && v.record.copied.is_some_and(|at| taken >= at))
         };
-        let homes = volume_nodes::eligible(Purpose::Home, group.need(), &self.gossip);
-        let holders = self.holders(&group.volumes);
+        let homes = nodes::eligible(Purpose::Home, group.need(), self.gossip);
+        let holders = self.volumes.holders(&group.volumes);
         let to = homes
             .into_iter()
             .find(|node| holders.get(node).is_some_and(|taken| has_all(*taken)));
@@ -180,27 +181,30 @@ impl Engine {
 
     /// Repeats the requests of handovers, and ends those that are complete or have failed. A handover outlasts its
     /// drain, because the other node may be promoting its copy already.
-    pub(super) fn continue_handovers(&mut self, now: Time, fx: &mut Effects) {
+    pub(super) fn continue_handovers(&mut self) {
+        let now = self.now;
         for mut handover in std::mem::take(&mut self.volumes.copies.handovers) {
             let (volumes, to) = (&handover.volumes, handover.to);
             if !volumes.iter().all(|name| self.volumes.local.is_home(name)) {
                 continue;
             }
-            let copies = self.copies_at(volumes, to).filter(|_| self.is_live(&to));
+            let copies = self
+                .copies_at(volumes, to)
+                .filter(|_| self.ctx.is_alive(&to));
             let Some(copies) = copies else {
                 let error = "the next home became unreachable or could not unpack its copy";
                 for name in volumes {
-                    self.volumes.local.update(name, &mut fx.saves, |volume| {
+                    self.update(name, |volume| {
                         (volume.error, volume.retry) = (Some(error.to_owned()), now + RETRY_DELAY);
                     });
                 }
                 let detail = format!("cannot move volume {}: {error}", volumes.join(", "));
-                fx.now.push(report(EventKind::VolumeNotCopied, to, detail));
+                self.report(EventKind::VolumeNotCopied, to, detail);
                 continue;
             };
             if handover.next <= now {
                 handover.next = now + RESEND_INTERVAL;
-                self.request_handover(copies, to, now, fx);
+                self.request_handover(copies, to);
             }
             self.volumes.copies.handovers.push(handover);
         }
@@ -212,19 +216,13 @@ impl Engine {
         volumes.iter().map(|name| copy(name).cloned()).collect()
     }
 
-    fn request_handover(
-        &mut self,
-        copies: Vec<VolumeCopy>,
-        to: NodeId,
-        now: Time,
-        fx: &mut Effects,
-    ) {
+    fn request_handover(&mut self, copies: Vec<VolumeCopy>, to: NodeId) {
         for copy in &copies {
             self.volumes
-                .reserve(copy.volume.clone(), now, RESERVATION_TIMEOUT);
+                .reserve(copy.volume.clone(), self.now, RESERVATION_TIMEOUT);
         }
         let is_v7 = self.is_v7(&to);
-        let (_, _, mut ctx) = self.split(now, fx);
+        let (_, _, mut ctx) = self.split();
         if is_v7 {
             return ctx.send(to, JobMessage::GiveVolumes(copies));
         }
@@ -235,13 +233,7 @@ impl Engine {
     }
 
     /// A user moves a volume of this node, with the rest of its group, to a node that has a copy.
-    pub(super) fn give_volume(
-        &mut self,
-        volume: &str,
-        to: NodeId,
-        now: Time,
-        fx: &mut Effects,
-    ) -> Result<Reply, CommandError> {
+    pub(crate) fn give_volume(&mut self, volume: &str, to: NodeId) -> Result<Reply, CommandError> {
         if self.volumes.home(volume) == Some(to) {
             return Ok(Reply::Done);
         }
@@ -270,7 +262,7 @@ impl Engine {
                 return Err(not_copied(name, "a task wrote to it during the move"));
             }
         }
-        self.request_handover(copies, to, now, fx);
+        self.request_handover(copies, to);
         Ok(Reply::Done)
     }
 }

@@ -5,18 +5,17 @@
 
 use starling_wire::jobs::JobMessage;
 use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
-use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
+use starling_wire::{NodeId, VolumeCopy, VolumeHome};
 
-use super::Engine;
-use super::volumes::{RETRY_DELAY, report};
-use crate::effect::{CommandError, Effect, Effects, EventKind, Reply, Unpack, VolumeEffect};
+use super::{Keeper, RETRY_DELAY};
+use crate::effect::{CommandError, Effect, EventKind, Reply, Unpack, VolumeEffect};
 use crate::host::VolumeUsers;
 use crate::input::RequestId;
 use crate::versions::knows_v7;
-use crate::volume_copies::{Cause, Promotion};
-use crate::volume_data::{Fault, Seen};
+use crate::volumes::copies::{Cause, Promotion};
+use crate::volumes::data::{Fault, Seen};
 
-impl Engine {
+impl Keeper<'_> {
     /// The copies that were captured together with `copy`, among those that `of` gives for a volume.
     fn generation<'a>(
         &'a self,
@@ -43,7 +42,7 @@ impl Engine {
     fn newest_generation(&self, home: &VolumeHome) -> Vec<VolumeCopy> {
         let me = self.gossip.me();
         let copies = self.volumes.copies_of(&home.volume);
-        let copies = copies.filter(|copy| self.is_live(&copy.node));
+        let copies = copies.filter(|copy| self.ctx.is_alive(&copy.node));
         let Some(copy) = copies.max_by_key(|copy| (copy.taken, copy.node == me)) else {
             return Vec::new();
         };
@@ -61,75 +60,55 @@ impl Engine {
     }
 
     /// An owner reports the home of this term as lost, or a home of an earlier version hands the volume over.
-    pub(super) fn take_volume(
-        &mut self,
-        from: NodeId,
-        (volume, term): (&str, u32),
-        now: Time,
-        fx: &mut Effects,
-    ) {
-        let Some(home) = self.current_home(from, volume, term, now, fx) else {
+    pub(crate) fn take_volume(&mut self, from: NodeId, (volume, term): (&str, u32)) {
+        let Some(home) = self.current_home(from, volume, term) else {
             return;
         };
         if home.node == Some(from) {
             let copy = self.volumes.copies.at(volume, self.gossip.me());
             let copies = copy.filter(|copy| copy.is_of(&home)).cloned();
-            self.promote(copies.into_iter().collect(), Cause::Given, now);
-        } else if !self.is_home_live(volume) && !self.volumes.copies.has_failed(volume, now) {
-            self.promote(self.newest_generation(&home), Cause::HomeLost, now);
+            self.promote(copies.into_iter().collect(), Cause::Given);
+        } else if !self.is_home_live(volume) && !self.volumes.copies.has_failed(volume, self.now) {
+            self.promote(self.newest_generation(&home), Cause::HomeLost);
         }
     }
 
     /// A home hands volumes over. The message names the copies, so that no earlier copy is promoted by mistake.
-    pub(super) fn on_give_volumes(
-        &mut self,
-        from: NodeId,
-        mut copies: Vec<VolumeCopy>,
-        now: Time,
-        fx: &mut Effects,
-    ) {
+    pub(crate) fn on_give_volumes(&mut self, from: NodeId, mut copies: Vec<VolumeCopy>) {
         copies.truncate(MAX_COPIES_PER_MESSAGE);
-        self.learn_copies(copies.clone(), Some(from), now, fx);
+        self.learn_copies(copies.clone(), Some(from));
         for copy in &copies {
-            let home = self.current_home(from, &copy.volume, copy.term, now, fx);
+            let home = self.current_home(from, &copy.volume, copy.term);
             let known = self.volumes.copies.at(&copy.volume, self.gossip.me());
             if home.is_none_or(|home| home.node != Some(from)) || known != Some(copy) {
                 return;
             }
         }
-        self.promote(copies, Cause::Given, now);
+        self.promote(copies, Cause::Given);
     }
 
     /// The home of a volume if it has this term. Otherwise the sender gets the current home.
-    fn current_home(
-        &mut self,
-        from: NodeId,
-        volume: &str,
-        term: u32,
-        now: Time,
-        fx: &mut Effects,
-    ) -> Option<VolumeHome> {
+    fn current_home(&mut self, from: NodeId, volume: &str, term: u32) -> Option<VolumeHome> {
         let home = self.volumes.confirmed(volume)?.clone();
         if home.term == term {
             return Some(home);
         }
-        let (_, _, mut ctx) = self.split(now, fx);
+        let (_, _, mut ctx) = self.split();
         ctx.send(from, JobMessage::Volumes(vec![home]));
         None
     }
 
     fn is_home_live(&self, volume: &str) -> bool {
         let home = self.volumes.home(volume);
-        home.is_some_and(|node| self.is_live(&node))
+        home.is_some_and(|node| self.ctx.is_alive(&node))
     }
 
     /// A user promotes a copy on this node. The reply follows when it is unpacked.
-    pub(super) fn promote_volume(
+    pub(crate) fn promote_volume(
         &mut self,
         request: RequestId,
         volume: String,
         older: bool,
-        now: Time,
     ) -> Result<(), CommandError> {
         let copies = match self.volumes.get(&volume) {
             Some(_) if older => self.older_generation(&volume),
@@ -139,7 +118,7 @@ impl Engine {
         let problem = match (copies.is_empty(), older) {
             (true, true) => "this node has no older copy",
             (true, false) => "no reachable node has a copy",
-            _ if self.promote(copies, Cause::Requested(request), now) => return Ok(()),
+            _ if self.promote(copies, Cause::Requested(request)) => return Ok(()),
             _ => "its data on this node is being replaced; retry in a moment",
         };
         let problem = problem.to_owned();
@@ -147,7 +126,8 @@ impl Engine {
     }
 
     /// Restores the volumes whose data this node has lost, as soon as a copy is reachable.
-    pub(super) fn restore_lost_volumes(&mut self, now: Time) {
+    pub(super) fn restore_lost_volumes(&mut self) {
+        let now = self.now;
         let volumes = self.volumes.local.all.iter();
         let lost = volumes.filter(|(_, v)| v.fault().is_some_and(|f| f != Fault::Replaced));
         let lost: Vec<String> = lost.map(|(name, _)| name.clone()).collect();
@@ -155,47 +135,46 @@ impl Engine {
             let may_begin = !self.volumes.copies.has_failed(&name, now)
                 && !self.volumes.is_reserved_volume(&name, now);
             if let Some(home) = self.volumes.get(&name).filter(|_| may_begin) {
-                self.promote(self.newest_generation(home), Cause::DataLost, now);
+                self.promote(self.newest_generation(home), Cause::DataLost);
             }
         }
     }
 
     /// Queues a promotion, unless one of its volumes is being changed.
-    fn promote(&mut self, copies: Vec<VolumeCopy>, cause: Cause, now: Time) -> bool {
+    fn promote(&mut self, copies: Vec<VolumeCopy>, cause: Cause) -> bool {
         let is_free = |copy: &VolumeCopy| !self.volumes.is_changing(&copy.volume);
         let begins = !copies.is_empty() && copies.iter().all(is_free);
         if begins {
             let promotion = Promotion::new(copies, cause);
             self.volumes.copies.promotions.push(promotion);
-            self.volumes.next = Some(now);
+            self.volumes.next = Some(self.now);
         }
         begins
     }
 
     /// Unpacks the queued promotions once the tasks that use their volumes here have stopped.
-    pub(super) fn begin_promotions(&mut self, users: &VolumeUsers, now: Time, fx: &mut Effects) {
+    pub(super) fn begin_promotions(&mut self, users: &VolumeUsers) {
         for mut promotion in std::mem::take(&mut self.volumes.copies.promotions) {
             if promotion.was_invalid.is_none() {
                 for name in promotion.volumes() {
-                    self.cancel_copy(name, "a copy is being promoted", fx);
-                    let (_, host, mut ctx) = self.split(now, fx);
+                    self.cancel_copy(name, "a copy is being promoted");
+                    let (_, host, mut ctx) = self.split();
                     host.vacate_volume(name, "a copy is being promoted", &mut ctx);
                 }
                 if promotion.volumes().all(|name| !users.contains_key(name)) {
-                    self.unpack(&mut promotion, fx);
+                    self.unpack(&mut promotion);
                 }
             }
             self.volumes.copies.promotions.push(promotion);
         }
     }
 
-    fn unpack(&mut self, promotion: &mut Promotion, fx: &mut Effects) {
+    fn unpack(&mut self, promotion: &mut Promotion) {
         let mut was_invalid = Vec::new();
         let mut volumes = Vec::new();
         for copy in &promotion.copies {
             // If the daemon ends meanwhile, half of a group must not pass for the data.
-            let local = &mut self.volumes.local;
-            was_invalid.push(local.update(&copy.volume, &mut fx.saves, |volume| {
+            was_invalid.push(self.update(&copy.volume, |volume| {
                 std::mem::replace(&mut volume.record.invalid, true)
             }));
             volumes.push(Unpack {
@@ -205,17 +184,14 @@ impl Engine {
             });
         }
         promotion.was_invalid = Some(was_invalid);
-        fx.now.push(Effect::Volume(VolumeEffect::Unpack(volumes)));
+        self.ctx
+            .fx
+            .now
+            .push(Effect::Volume(VolumeEffect::Unpack(volumes)));
     }
 
     /// Handles the result of unpacking a group, which is all or nothing.
-    pub(super) fn volume_unpacked(
-        &mut self,
-        volume: &str,
-        problem: Option<String>,
-        now: Time,
-        fx: &mut Effects,
-    ) {
+    pub(super) fn volume_unpacked(&mut self, volume: &str, problem: Option<String>) {
         let promotions = &mut self.volumes.copies.promotions;
         let is_match = |promotion: &mut Promotion| promotion.volumes().any(|name| name == volume);
         let Some(promotion) = promotions.extract_if(.., is_match).next() else {
@@ -230,15 +206,15 @@ impl Engine {
             && !(promotion.cause == Cause::HomeLost && self.is_home_live(volume));
         let result = match problem {
             Some(problem) => {
-                self.promotion_failed(&promotion, &problem, now, fx);
+                self.promotion_failed(&promotion, &problem);
                 Err(format!("the copy cannot be unpacked: {problem}"))
             }
             None if is_wanted => {
-                self.complete_promotion(&promotion, now, fx);
+                self.complete_promotion(&promotion);
                 Ok(Reply::Done)
             }
             None => {
-                self.discard_unpacked(&promotion, fx);
+                self.discard_unpacked(&promotion);
                 Err("its home changed while the copy was unpacked".to_owned())
             }
         };
@@ -246,35 +222,30 @@ impl Engine {
         if let Cause::Requested(request) = promotion.cause {
             let volume = volume.to_owned();
             let reply = result.map_err(|problem| CommandError::Volume { volume, problem });
-            fx.after.push(Effect::Reply { request, reply });
+            self.ctx.fx.after.push(Effect::Reply { request, reply });
         }
     }
 
-    fn discard_unpacked(&mut self, promotion: &Promotion, fx: &mut Effects) {
+    fn discard_unpacked(&mut self, promotion: &Promotion) {
         for name in promotion.volumes() {
             let volume = self.volumes.local.all.get_mut(name);
             if let Some(volume) = volume.filter(|volume| volume.record.term.is_none()) {
                 volume.is_clearing = true;
                 let (volume, aside) = (name.to_owned(), None);
                 let clear = VolumeEffect::Clear { volume, aside };
-                fx.now.push(Effect::Volume(clear));
+                self.ctx.fx.now.push(Effect::Volume(clear));
             }
         }
     }
 
-    fn promotion_failed(
-        &mut self,
-        promotion: &Promotion,
-        problem: &str,
-        now: Time,
-        fx: &mut Effects,
-    ) {
+    fn promotion_failed(&mut self, promotion: &Promotion, problem: &str) {
+        let now = self.now;
         let me = self.gossip.me();
         let was_invalid = promotion.was_invalid.iter().flatten();
         for (copy, was_invalid) in promotion.copies.iter().zip(was_invalid) {
             let name = &copy.volume;
             let has_moved = self.volumes.get(name).is_some_and(|h| h.term != copy.term);
-            self.volumes.local.update(name, &mut fx.saves, |volume| {
+            self.update(name, |volume| {
                 volume.record.invalid = *was_invalid || has_moved;
                 if volume.record.term.is_some() {
                     volume.error = Some(format!("the copy cannot be unpacked: {problem}"));
@@ -289,18 +260,18 @@ impl Engine {
             names.join(", "),
             self.gossip.my_fixed().name
         );
-        fx.now.push(report(EventKind::VolumeNotCopied, me, detail));
+        self.report(EventKind::VolumeNotCopied, me, detail);
         let first = &promotion.copies[0];
         match promotion.cause {
             Cause::Given => {
                 // The home learns from the removal that it keeps the volumes.
                 let mut removals = promotion.copies.clone();
                 removals.iter_mut().for_each(|copy| copy.parts.clear());
-                self.learn_copies(removals, None, now, fx);
+                self.learn_copies(removals, None);
             }
             Cause::HomeLost => {
                 let fallback = self.fallback(first, &names);
-                self.promote(fallback, Cause::HomeLost, now);
+                self.promote(fallback, Cause::HomeLost);
             }
             Cause::DataLost | Cause::Requested(_) => {}
         }
@@ -328,7 +299,8 @@ impl Engine {
         usable.next().unwrap_or_default()
     }
 
-    fn complete_promotion(&mut self, promotion: &Promotion, now: Time, fx: &mut Effects) {
+    fn complete_promotion(&mut self, promotion: &Promotion) {
+        let now = self.now;
         let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
         self.volumes.copies.failovers += u64::from(promotion.cause == Cause::HomeLost);
         let mut moves = Vec::new();
@@ -339,7 +311,7 @@ impl Engine {
             if self.volumes.local.is_home(name) {
                 let host = &self.gossip.my_fixed().name;
                 let detail = format!("volume {name} was restored on {host}; its data is {age} old");
-                fx.now.push(report(EventKind::VolumeRestored, me, detail));
+                self.report(EventKind::VolumeRestored, me, detail);
             } else {
                 let why = match promotion.cause {
                     Cause::Given => format!("{before} handed it over"),
@@ -349,42 +321,40 @@ impl Engine {
                 moves.push((name.as_str(), why));
             }
         }
-        self.become_home(&moves, now, fx);
+        self.become_home(&moves);
         for copy in &promotion.copies {
-            self.volumes
-                .local
-                .update(&copy.volume, &mut fx.saves, |volume| {
-                    volume.record.seen = [None; 2];
-                    for part in &copy.parts {
-                        volume.record.seen[usize::from(part.in_engine)] = Some(Seen::default());
-                    }
-                    volume.accept(now, date);
-                });
+            self.update(&copy.volume, |volume| {
+                volume.record.seen = [None; 2];
+                for part in &copy.parts {
+                    volume.record.seen[usize::from(part.in_engine)] = Some(Seen::default());
+                }
+                volume.accept(now, date);
+            });
         }
     }
 
     /// Makes this node the home of volumes whose data is in place, each for a reason. One frame announces all of them, so
     /// that no peer learns of half a group.
-    pub(super) fn become_home(&mut self, moves: &[(&str, String)], now: Time, fx: &mut Effects) {
+    pub(super) fn become_home(&mut self, moves: &[(&str, String)]) {
         let (me, host) = (self.gossip.me(), self.gossip.my_fixed().name.clone());
         let (mut homes, mut copies) = (Vec::new(), Vec::new());
         for (name, why) in moves {
             let others = self.volumes.copies_of(name).filter(|copy| copy.node != me);
             let others: Vec<VolumeCopy> = others.cloned().collect();
             let had_home = self.volumes.home(name).is_some();
-            let Some(home) = self.volumes.move_to((me, &host), name, now) else {
+            let Some(home) = self.volumes.move_to((me, &host), name, self.now) else {
                 continue;
             };
             if had_home {
                 let detail = format!("volume {name} moved to {host}: {why}");
-                fx.now.push(report(EventKind::VolumeMoved, me, detail));
+                self.report(EventKind::VolumeMoved, me, detail);
             }
             // The other copies remain valid until they are replaced.
             let term = home.term;
             copies.extend(others.into_iter().map(|copy| VolumeCopy { term, ..copy }));
             homes.push(home);
         }
-        self.spread_volumes(homes, None, now, fx);
-        self.learn_copies(copies, None, now, fx);
+        self.spread_volumes(homes, None);
+        self.learn_copies(copies, None);
     }
 }

@@ -1,0 +1,264 @@
+//! The maintenance of volumes, and changes of their homes.
+
+mod checks;
+mod copies;
+mod moves;
+mod promotion;
+#[cfg(test)]
+mod tests;
+
+use std::collections::btree_map::Values;
+use std::time::Duration;
+
+use starling_gossip::Gossip;
+use starling_wire::volumes::MAX_HOMES;
+use starling_wire::{JobId, NodeId, TaskId, Time, VolumeCopy, VolumeHome};
+
+use super::Volumes;
+use super::data::LocalVolume;
+use crate::context::Ctx;
+use crate::effect::{CommandError, Event, EventKind, Reply};
+use crate::host::{Host, VolumeUsers};
+use crate::input::VolumeEvent;
+use crate::job::Job;
+use crate::saved;
+
+/// Interval of volume maintenance while there is work to do.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before a failed operation is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// The jobs that this node owns, as far as volumes concern them.
+pub(crate) trait OwnedJobs {
+    fn records(&self) -> Values<'_, JobId, Job>;
+    fn homes_changed(&mut self, homes: &[VolumeHome], ctx: &mut Ctx<'_>);
+}
+
+/// The only part that changes [`Volumes`], with the state that it borrows for one input.
+pub(crate) struct Keeper<'a> {
+    pub(crate) now: Time,
+    pub(crate) gossip: &'a Gossip,
+    pub(crate) volumes: &'a mut Volumes,
+    pub(crate) host: &'a mut Host,
+    pub(crate) owner: &'a mut dyn OwnedJobs,
+    pub(crate) ctx: Ctx<'a, ()>,
+    /// Set when jobs or placements may have changed.
+    pub(crate) touched: &'a mut bool,
+}
+
+impl Keeper<'_> {
+    fn split(&mut self) -> (&mut dyn OwnedJobs, &mut Host, Ctx<'_>) {
+        *self.touched = true;
+        (self.owner, self.host, self.ctx.with_volumes(self.volumes))
+    }
+
+    /// Changes and saves the local record of a volume.
+    fn update<T>(&mut self, name: &str, change: impl FnOnce(&mut LocalVolume) -> T) -> T {
+        self.volumes
+            .local
+            .update(name, &mut self.ctx.fx.saves, change)
+    }
+
+    /// Publishes an event about a volume. It is logged as a warning, because each of them concerns the safety of data.
+    fn report(&mut self, kind: EventKind, node: NodeId, detail: String) {
+        tracing::warn!("{detail}");
+        self.ctx.event(Event {
+            kind,
+            job: None,
+            task: None,
+            node: Some(node),
+            detail,
+        });
+    }
+
+    /// Restores the volume tables after a restart, and registers the volumes of local tasks.
+    pub(crate) fn restore_volumes(&mut self, homes: Vec<VolumeHome>, copies: Vec<VolumeCopy>) {
+        self.volumes.restore(homes);
+        self.volumes.copies.restore(copies);
+        self.adopt_unrecorded_volumes();
+        let hosted: Vec<JobId> = self.host.hosted().map(|job| job.job).collect();
+        for job in hosted {
+            self.settle_volumes(job, false);
+        }
+        // These tasks kept running or exited while the daemon was down.
+        for spec in self.host.specs_of_surviving_tasks() {
+            self.begin_volume_use(&spec);
+        }
+        if !self.volumes.copies.is_empty() || !self.volumes.local.all.is_empty() {
+            self.schedule_maintenance();
+        }
+    }
+
+    pub(super) fn schedule_maintenance(&mut self) {
+        self.volumes.next.get_or_insert(self.now + POLL_INTERVAL);
+    }
+
+    /// Runs the volume maintenance that is due.
+    pub(crate) fn maintain_volumes(&mut self) {
+        let now = self.now;
+        if self.volumes.next.is_none_or(|at| at > now) {
+            return;
+        }
+        self.volumes.next = None;
+        self.release_starts(&self.host.volume_users());
+        let users = self.host.volume_users();
+        self.check_volumes(&users);
+        self.restore_lost_volumes();
+        self.begin_promotions(&users);
+        self.evict_misplaced_tasks(&users);
+        let groups = self.volumes.groups();
+        for group in &groups {
+            self.hand_over_group(group);
+            self.copy_group(group, &users);
+            self.watch_lateness(group);
+        }
+        self.continue_handovers();
+        let has_copies = !groups.is_empty() || !self.volumes.copies.is_empty();
+        if has_copies {
+            self.replace_homes();
+        }
+        let me = self.gossip.me();
+        self.volumes.copies.expire(me, now, &mut self.ctx.fx.saves);
+        if has_copies || self.volumes.has_work() || !self.host.delayed_starts().is_empty() {
+            self.schedule_maintenance();
+        }
+    }
+
+    /// Stops tasks whose copied volume has another home. They were stopped when that became known, unless the
+    /// daemon ended in that moment.
+    fn evict_misplaced_tasks(&mut self, users: &VolumeUsers) {
+        let users = users.values().flatten();
+        for user in users.filter(|user| !user.spec.volume_copies.is_empty()) {
+            if let Some(home) = self
+                .volumes
+                .elsewhere(&user.spec, self.gossip.me())
+                .cloned()
+            {
+                let (_, host, mut ctx) = self.split();
+                host.follow_volume(user.task, &home, &mut ctx);
+            }
+        }
+    }
+
+    /// Handles the driver's answer to a [`VolumeEffect`](crate::VolumeEffect).
+    pub(crate) fn volume_event(&mut self, event: VolumeEvent) {
+        match event {
+            VolumeEvent::Checked(check) => self.volume_checked(check),
+            VolumeEvent::Captured(checks) => self.volumes_captured(checks),
+            VolumeEvent::Copied { volume, to, copied } => {
+                self.volume_copied(&volume, to, copied);
+            }
+            VolumeEvent::Unpacked { volume, problem } => {
+                self.volume_unpacked(&volume, problem);
+            }
+            VolumeEvent::Cleared { volume, result } => self.volume_cleared(&volume, result),
+        }
+        (self.volumes.next, *self.touched) = (Some(self.now), true);
+    }
+
+    /// Registers the volumes of a task that has started. The task moves if a volume has meanwhile turned out to be
+    /// elsewhere.
+    pub(crate) fn use_volumes(&mut self, task: TaskId) {
+        self.settle_volumes(task.job, true);
+        let spec = self.host.spec(&task.job);
+        let home = spec.and_then(|spec| self.volumes.elsewhere(&spec, self.gossip.me()).cloned());
+        if let Some(home) = home {
+            let (_, host, mut ctx) = self.split();
+            host.follow_volume(task, &home, &mut ctx);
+        }
+    }
+
+    /// A task is about to end: the state in which it leaves its volumes is recorded at once.
+    pub(crate) fn note_volume_task_end(&mut self, task: TaskId) {
+        let spec = self.host.spec(&task.job);
+        if spec.is_some_and(|spec| spec.named_volumes().next().is_some()) {
+            self.volumes.next = Some(self.now);
+        }
+    }
+
+    /// Makes this node the home of those of a job's volumes that have none. `made` is whether they were just created.
+    fn settle_volumes(&mut self, job: JobId, made: bool) {
+        let made = made.then_some(self.now);
+        let Some(spec) = self.host.spec(&job) else {
+            return;
+        };
+        let host = (self.gossip.me(), &*self.gossip.my_fixed().name);
+        let volumes = &mut self.volumes;
+        let news = spec.kept_volumes();
+        let news: Vec<_> = news
+            .filter_map(|name| volumes.settle(name, host, made))
+            .collect();
+        self.spread_volumes(news, None);
+        self.volumes.local.note_usage(&spec, &mut self.ctx.fx.saves);
+    }
+
+    /// Forgets a volume's home, on a user's request.
+    pub(crate) fn forget_volume(&mut self, name: &str) {
+        let news = self.volumes.forget(name);
+        self.spread_volumes(news.into_iter().collect(), None);
+    }
+
+    /// Reserves a volume for a user's operation, or releases it.
+    pub(crate) fn reserve_volume(
+        &mut self,
+        volume: String,
+        span: Option<Duration>,
+    ) -> Result<Reply, CommandError> {
+        match (span, self.host.user_of(&volume)) {
+            (None, _) => self.volumes.release(&volume),
+            (Some(_), Some(task)) => return Err(CommandError::VolumeUsed { volume, task }),
+            (Some(span), None) => self.volumes.reserve(volume, self.now, span),
+        }
+        Ok(Reply::Done)
+    }
+
+    /// A user is about to replace the data of a volume.
+    pub(crate) fn vacate_volume(
+        &mut self,
+        volume: String,
+        span: Duration,
+    ) -> Result<Reply, CommandError> {
+        self.cancel_copy(&volume, "its data is being replaced");
+        let (_, host, mut ctx) = self.split();
+        host.vacate_volume(&volume, "its data is being replaced", &mut ctx);
+        self.volumes.reserve(volume, self.now, span);
+        Ok(Reply::Done)
+    }
+
+    /// Merges volume homes that a peer has sent.
+    pub(crate) fn on_volumes(&mut self, from: NodeId, mut homes: Vec<VolumeHome>) {
+        homes.truncate(MAX_HOMES);
+        let me = self.gossip.me();
+        let mut left = Vec::new();
+        homes.retain(|home| {
+            if self.volumes.is_replaced_by(home, me) {
+                left.push(home.volume.clone());
+            }
+            self.volumes.learn(home)
+        });
+        for home in &homes {
+            if self.volumes.lost_race(home, me, self.now) || left.contains(&home.volume) {
+                let (_, host, mut ctx) = self.split();
+                host.leave_volume(home, &mut ctx);
+            }
+        }
+        self.spread_volumes(homes, Some(from));
+    }
+
+    /// Saves and forwards new homes. In a fully linked cluster only the originating node sends them.
+    pub(super) fn spread_volumes(&mut self, news: Vec<VolumeHome>, from: Option<NodeId>) {
+        if news.is_empty() {
+            return;
+        }
+        self.ctx
+            .fx
+            .saves
+            .extend(news.iter().map(saved::save_volume));
+        let dropped = self.volumes.copies.take_dropped().into_iter();
+        self.ctx.fx.saves.extend(dropped.map(saved::forget_copy));
+        self.follow_homes(&news);
+        let (owner, _, mut ctx) = self.split();
+        owner.homes_changed(&news, &mut ctx);
+        self.split().2.push_rows(&news, from);
+    }
+}

@@ -1,0 +1,150 @@
+use std::collections::BTreeMap;
+
+use starling_wire::{Digest, VolumePart};
+
+use super::*;
+use crate::context::context;
+use crate::context::tests::Shared;
+use crate::effect::{Effect, VolumeEffect};
+use crate::input::{VolumeCheck, VolumeContent};
+use crate::testing::{A, at};
+
+const PART: VolumePart = VolumePart {
+    in_engine: false,
+    content: Digest([7; 32]),
+    size: 10_000,
+};
+
+impl OwnedJobs for BTreeMap<JobId, Job> {
+    fn records(&self) -> Values<'_, JobId, Job> {
+        self.values()
+    }
+
+    fn homes_changed(&mut self, _: &[VolumeHome], _: &mut Ctx<'_>) {}
+}
+
+/// Handles one input and the maintenance after it. Returns the operations on data.
+fn step(node: &mut Shared, input: impl FnOnce(&mut Keeper<'_>)) -> Vec<VolumeEffect> {
+    let mut keeper = Keeper {
+        now: at(2),
+        gossip: &node.gossip,
+        volumes: &mut node.volumes,
+        host: &mut Host::default(),
+        owner: &mut BTreeMap::new(),
+        ctx: context!(node, at(2), &mut node.fx, ()),
+        touched: &mut false,
+    };
+    input(&mut keeper);
+    keeper.maintain_volumes();
+    let effects = node.fx.now.drain(..).filter_map(|effect| match effect {
+        Effect::Volume(effect) => Some(effect),
+        _ => None,
+    });
+    effects.collect()
+}
+
+fn home(node: NodeId, term: u32) -> Vec<VolumeHome> {
+    vec![VolumeHome {
+        volume: "db".into(),
+        term,
+        node: Some(node),
+        host: "other".into(),
+    }]
+}
+
+/// Gives the node a copy, and asks it to replace `old` as the home. Returns whether it unpacks the copy.
+fn fail_over(node: &mut Shared, old: NodeId) -> bool {
+    let me = node.gossip.me();
+    let copy = VolumeCopy {
+        volume: "db".into(),
+        term: 1,
+        node: me,
+        host: "n1".into(),
+        taken: at(1),
+        parts: vec![PART],
+    };
+    let effects = step(node, |keeper| {
+        keeper.on_volumes(old, home(old, 1));
+        keeper.learn_copies(vec![copy], Some(old));
+        keeper.take_volume(me, ("db", 1));
+    });
+    matches!(effects[..], [VolumeEffect::Unpack(_)])
+}
+
+fn unpacked(node: &mut Shared, problem: Option<&str>) -> Vec<VolumeEffect> {
+    step(node, |it| it.volume_unpacked("db", problem.map(Into::into)))
+}
+
+fn check(has_data: bool) -> VolumeCheck {
+    VolumeCheck::new(
+        "db".into(),
+        false,
+        Ok(has_data.then(|| VolumeContent::new(Some(1), false))),
+    )
+}
+
+fn new_home() -> Shared {
+    let mut node = Shared::new();
+    assert!(fail_over(&mut node, A));
+    unpacked(&mut node, None);
+    step(&mut node, |it| it.volume_checked(check(true)));
+    assert_eq!(node.volumes.home("db"), Some(node.gossip.me()));
+    node
+}
+
+#[test]
+fn a_live_home_is_not_replaced() {
+    let mut node = Shared::new();
+    let peer = node.peer;
+    assert!(!fail_over(&mut node, peer));
+}
+
+#[test]
+fn a_copy_that_cannot_be_unpacked_is_not_promoted() {
+    let mut node = Shared::new();
+    assert!(fail_over(&mut node, A));
+    unpacked(&mut node, Some("the disk is full"));
+    assert_eq!(node.volumes.home("db"), Some(A));
+}
+
+#[test]
+fn a_promotion_that_loses_a_race_is_discarded() {
+    let mut node = Shared::new();
+    let peer = node.peer;
+    assert!(fail_over(&mut node, A));
+    step(&mut node, |it| it.on_volumes(peer, home(peer, 2)));
+    let effects = unpacked(&mut node, None);
+    assert!(matches!(
+        effects[..],
+        [VolumeEffect::Clear { aside: None, .. }]
+    ));
+    assert_eq!(node.volumes.home("db"), Some(peer));
+}
+
+#[test]
+fn a_former_home_sets_its_data_aside() {
+    let mut node = new_home();
+    let peer = node.peer;
+    let effects = step(&mut node, |it| it.on_volumes(peer, home(peer, 9)));
+    assert!(matches!(
+        effects[..],
+        [VolumeEffect::Clear { aside: Some(_), .. }]
+    ));
+}
+
+#[test]
+fn a_copy_counts_only_if_the_data_was_still_there() {
+    for has_data in [true, false] {
+        let mut node = new_home();
+        let peer = node.peer;
+        step(&mut node, |keeper| {
+            keeper.copy_volume("db", peer).unwrap();
+            keeper.volumes_captured(vec![check(has_data)]);
+            keeper.volume_copied("db", peer, Ok(vec![PART]));
+        });
+        assert_eq!(
+            node.volumes.copies_of("db").any(|it| it.node == peer),
+            has_data
+        );
+    }
+}
