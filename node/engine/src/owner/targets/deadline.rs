@@ -3,20 +3,17 @@
 use std::time::Duration;
 
 use starling_placement::ClassId;
+use starling_placement::plan::CachedNode;
 use starling_placement::sizing::{cores, is_worth_moving};
-use starling_wire::{JobId, PerformanceTarget, TaskId};
+use starling_wire::{NodeId, PerformanceTarget, TaskId};
 
 use super::Supervision;
 use super::meters::Meter;
 use crate::context::Ctx;
-use crate::demand::least_need_of;
 use crate::job::Job;
-use crate::owner::Owner;
 use crate::owner::scheduler::candidates::facts_of;
-use crate::owner::workloads::moves::MoveReason;
-use crate::sizing::estimate::{possible_hosts, speed_on};
+use crate::sizing::estimate::speed_on;
 use crate::sizing::{Shortfall, TargetSample, TargetState};
-use crate::text;
 
 /// The assumed time to stop a task and to start it elsewhere, in seconds.
 const RESTART_TIME: f64 = 10.0;
@@ -65,22 +62,35 @@ fn obstacle(job: &Job, meter: &Meter) -> Shortfall {
 }
 
 /// The late tasks that finish sooner on another node, each with its size there and the seconds that it would need here.
-fn plan_restarts<'a>(
-    owner: &Owner,
+pub(super) fn plan_restarts<'a>(
     job: &Job,
-    late: impl Iterator<Item = (u32, &'a Meter)>,
-    (elapsed, allowed): (f64, f64),
+    supervision: &Supervision,
+    targets: impl Fn() -> Vec<Vec<CachedNode<'a, NodeId>>>,
     budget: u32,
     ctx: &Ctx<'_>,
-) -> Vec<(TaskId, u32, f64)> {
+) -> Option<Vec<(TaskId, u32, f64)>> {
+    let (elapsed, allowed) = times(job, ctx)?;
+    let late = job
+        .placed()
+        .filter(|(index, task)| !supervision.moved.contains(index) && task.leaves_at.is_none());
+    let late =
+        late.filter_map(|(index, task)| Some((index, supervision.meters.current(index, task)?)));
+    let late = late.filter(|(_, meter)| {
+        seconds_left(meter).is_some_and(|left| elapsed + left > 0.9 * allowed)
+    });
+    // A task that can still grow on its host is sized to finish just in time.
+    let late = late.filter(|(_, meter)| {
+        meter.report.wanted.is_some()
+            || meter.report.spare == 0
+            || job.spec.cpu_limit == Some(meter.size().cpu)
+            || obstacle(job, meter) == Shortfall::NotCpuBound
+    });
     let class = ClassId::of(&job.spec.class_name());
     let mut hosts: Vec<_> = Vec::new();
     let mut moves = Vec::new();
     for (index, meter) in late.take(MAX_STRAGGLERS) {
         if hosts.is_empty() {
-            let nodes = possible_hosts(&job.spec, ctx.gossip);
-            let tiers = owner.move_targets(job, least_need_of(&job.spec), nodes, ctx.gossip);
-            hosts.extend(tiers.iter().flatten().map(|it| {
+            hosts.extend(targets().iter().flatten().map(|it| {
                 (
                     it.node,
                     it.load.free.cpu,
@@ -119,29 +129,24 @@ fn plan_restarts<'a>(
             *free -= most.min(*free);
         }
     }
-    moves
+    Some(moves)
 }
 
-impl Owner {
+impl Supervision {
     pub(super) fn check_deadline(
         &mut self,
-        id: JobId,
-        supervision: &mut Supervision,
+        job: &Job,
+        is_within_quota: bool,
         sample: &mut TargetSample,
         ctx: &mut Ctx<'_>,
     ) {
-        let is_within_quota = self.placer().is_within_quota(id, ctx);
-        let Some((job, (elapsed, allowed))) = self
-            .jobs
-            .get(&id)
-            .and_then(|job| Some((job, times(job, ctx)?)))
-        else {
+        let Some((elapsed, allowed)) = times(job, ctx) else {
             return;
         };
-        supervision.scaler = None;
+        self.scaler = None;
         let meters = || {
             job.placed()
-                .filter_map(|(index, task)| supervision.meters.current(index, task))
+                .filter_map(|(index, task)| self.meters.current(index, task))
         };
         let last = meters().max_by(|a, b| {
             seconds_left(a)
@@ -174,29 +179,24 @@ impl Owner {
             _ => (TargetState::Learning, None),
         };
         if let Some(end) = sample.measured {
-            supervision.record.judge(ctx.now, 1.0, end - allowed);
+            self.record.judge(ctx.now, 1.0, end - allowed);
         }
-        supervision.record.set_state(id, state, ctx);
-        self.move_stragglers(id, supervision, (elapsed, allowed), ctx);
+        self.record.set_state(job.id, state, ctx);
     }
 
     /// Sets the final state of a deadline.
-    pub(super) fn judge_finish(&self, id: JobId, supervision: &mut Supervision, ctx: &mut Ctx<'_>) {
-        let Some((job, (elapsed, allowed))) = self
-            .jobs
-            .get(&id)
-            .and_then(|job| Some((job, times(job, ctx)?)))
-        else {
+    pub(super) fn judge_finish(&mut self, job: &Job, ctx: &mut Ctx<'_>) {
+        let Some((elapsed, allowed)) = times(job, ctx) else {
             return;
         };
-        let record = &mut supervision.record;
+        let record = &mut self.record;
         if job.counts.succeeded == job.len() {
             let late = (
                 TargetState::NotMet,
                 record.state().1.or(Some(Shortfall::NotCpuBound)),
             );
             record.set_state(
-                id,
+                job.id,
                 if elapsed <= allowed {
                     (TargetState::Met, None)
                 } else {
@@ -210,55 +210,5 @@ impl Owner {
             measured: Some(elapsed),
             ..TargetSample::default()
         });
-    }
-
-    /// Restarts late tasks on other nodes if they finish sooner there. Each task moves at most once.
-    fn move_stragglers(
-        &mut self,
-        id: JobId,
-        supervision: &mut Supervision,
-        (elapsed, allowed): (f64, f64),
-        ctx: &mut Ctx<'_>,
-    ) {
-        let budget = self.placer().growth_budget(id, ctx).cpu;
-        let Some(job) = self.jobs.get(&id).filter(|job| {
-            job.spec.named_volumes().next().is_none()
-                && !self.scheduler.lacks_capacity(&job.queue_key())
-        }) else {
-            return;
-        };
-        let late = job
-            .placed()
-            .filter(|(index, task)| !supervision.moved.contains(index) && task.leaves_at.is_none());
-        let late = late
-            .filter_map(|(index, task)| Some((index, supervision.meters.current(index, task)?)));
-        let late = late.filter(|(_, meter)| {
-            seconds_left(meter).is_some_and(|left| elapsed + left > 0.9 * allowed)
-        });
-        // A task that can still grow on its host is sized to finish just in time.
-        let late = late.filter(|(_, meter)| {
-            meter.report.wanted.is_some()
-                || meter.report.spare == 0
-                || job.spec.cpu_limit == Some(meter.size().cpu)
-                || obstacle(job, meter) == Shortfall::NotCpuBound
-        });
-        let moves = plan_restarts(self, job, late, (elapsed, allowed), budget, ctx);
-        let (spec, mut size) = (std::sync::Arc::clone(&job.spec), job.spec.need);
-        size.cpu = moves
-            .iter()
-            .map(|(_, cpu, _)| *cpu)
-            .min()
-            .unwrap_or(size.cpu);
-        self.set_placement_size(id, size, ctx);
-        for (task, _, left) in moves {
-            supervision.moved.insert(task.index);
-            let left = text::duration(Duration::try_from_secs_f64(left).unwrap_or(Duration::MAX));
-            let text = format!(
-                "{} starts again on another node: it would need {left} more",
-                text::task_name(task, Some(&spec))
-            );
-            supervision.record.add_decision(ctx.now, text);
-            self.begin_voluntary_move(task, MoveReason::Straggling, ctx);
-        }
     }
 }

@@ -18,6 +18,7 @@ use crate::effect::{CommandError, Event, EventKind};
 use crate::input::RequestId;
 use crate::job::{Job, JobState};
 use crate::owner::Owner;
+use crate::owner::targets::choose_first_size;
 use crate::owner::timers::Timer;
 use crate::saved;
 use crate::schedule::run_template;
@@ -293,7 +294,7 @@ impl Owner {
         };
         let (id, owners) = (run_id(&run.of), plan.owners.clone());
         let submitted = second(run.of.planned);
-        self.choose_first_size(&mut spec, submitted, ctx);
+        choose_first_size(&self.jobs, &mut spec, submitted, ctx);
         let mut job = Job::new(id, Arc::new(spec), plan.taker, owners, submitted);
         // If both sides of a partition start the run, the later term wins, as it does for the scheduled job.
         (job.actor, job.term) = (ctx.me, plan.term);

@@ -18,6 +18,7 @@ use crate::invariant::invariant;
 use crate::job::Job;
 use crate::owner::Owner;
 use crate::owner::replication::owner_set::can_own;
+use crate::owner::targets::choose_first_size;
 use crate::replicas::tasks_per_node;
 use crate::schedule::Times;
 use crate::{saved, text};
@@ -70,7 +71,8 @@ impl Owner {
             }
         };
         spec.replaces = replaces;
-        let calibration = self.choose_first_size(&mut spec, ctx.gossip.date_at(ctx.now), ctx);
+        let calibration =
+            choose_first_size(&self.jobs, &mut spec, ctx.gossip.date_at(ctx.now), ctx);
         let others = others.into_iter().filter(|node| *node != ctx.me);
         let mut owners = vec![ctx.me];
         owners.extend(others.filter(|node| can_own(&spec, node, ctx)));
