@@ -174,7 +174,7 @@ impl Engine {
         host.learn_specs(|id| owner.jobs().get(id).map(|job| Arc::clone(&job.spec)));
         self.restore_removals(read.removals, now, fx);
         saved.read_local_volumes(&mut self.volumes)?;
-        self.keeper(now, fx)
+        self.volume_manager(now, fx)
             .restore_volumes(read.volumes, read.copies);
         self.roster_changed(&crate::trust::Roster::default(), now, fx);
         self.load_changed(now, fx);
@@ -216,7 +216,7 @@ impl Engine {
                 let started = match &event {
                     TaskEvent::Started { task, .. } => Some(*task),
                     TaskEvent::Ended { task, .. } => {
-                        self.keeper(now, fx).note_volume_task_end(*task);
+                        self.volume_manager(now, fx).note_volume_task_end(*task);
                         None
                     }
                     _ => None,
@@ -225,7 +225,7 @@ impl Engine {
                 host.task_event(event, &mut ctx);
                 self.host.estimate_io(&self.knowledge.learned);
                 if let Some(task) = started {
-                    self.keeper(now, fx).use_volumes(task);
+                    self.volume_manager(now, fx).use_volumes(task);
                 }
             }
             Input::Command { request, command } => self.checked_command(now, request, command, fx),
@@ -237,7 +237,7 @@ impl Engine {
                 let (owner, _, mut ctx) = self.split(now, fx);
                 owner.on_not_durable(job, reason, &mut ctx);
             }
-            Input::Volume(event) => self.keeper(now, fx).volume_event(event),
+            Input::Volume(event) => self.volume_manager(now, fx).volume_event(event),
             Input::Storage { failing } => self.storage(now, failing, fx),
             Input::Sizing(input) => self.sizing_input(input, now, fx),
         }
@@ -259,7 +259,7 @@ impl Engine {
         if self.gossip.next_deadline().is_some_and(|at| at <= now) {
             self.with_gossip(now, fx, |g, out| g.tick(now, out));
         }
-        self.keeper(now, fx).maintain_volumes();
+        self.volume_manager(now, fx).maintain_volumes();
         self.compare_tables(now, fx);
         self.sweep_proofs(now, fx);
         self.maintain_trust(now, fx);
@@ -513,24 +513,29 @@ impl Engine {
             Command::Scale { job, count } => owner.scale(job, count, &mut ctx),
             Command::Drain { on, deadline } => {
                 host.drain(on, deadline, &mut ctx);
-                self.keeper(now, fx).drain_volumes(on, deadline.is_some());
+                self.volume_manager(now, fx)
+                    .drain_volumes(on, deadline.is_some());
                 Ok(Reply::Done)
             }
             Command::ForgetVolume(name) => {
-                self.keeper(now, fx).forget_volume(&name);
+                self.volume_manager(now, fx).forget_volume(&name);
                 Ok(Reply::Done)
             }
-            Command::CopyVolume { volume, to } => self.keeper(now, fx).copy_volume(&volume, to),
-            Command::GiveVolume { volume, to } => self.keeper(now, fx).give_volume(&volume, to),
+            Command::CopyVolume { volume, to } => {
+                self.volume_manager(now, fx).copy_volume(&volume, to)
+            }
+            Command::GiveVolume { volume, to } => {
+                self.volume_manager(now, fx).give_volume(&volume, to)
+            }
             Command::ReserveVolume { volume, span } => {
-                self.keeper(now, fx).reserve_volume(volume, span)
+                self.volume_manager(now, fx).reserve_volume(volume, span)
             }
             Command::VacateVolume { volume, span } => {
-                self.keeper(now, fx).vacate_volume(volume, span)
+                self.volume_manager(now, fx).vacate_volume(volume, span)
             }
-            Command::AdoptVolume(volume) => self.keeper(now, fx).adopt_volume(&volume),
+            Command::AdoptVolume(volume) => self.volume_manager(now, fx).adopt_volume(&volume),
             Command::PromoteVolume { volume, older } => Err(self
-                .keeper(now, fx)
+                .volume_manager(now, fx)
                 .promote_volume(request, volume, older)
                 .err()?),
             Command::SetProject {

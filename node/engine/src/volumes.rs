@@ -4,7 +4,7 @@
 pub(crate) mod copies;
 pub(crate) mod data;
 pub(crate) mod groups;
-pub(crate) mod keeper;
+pub(crate) mod manager;
 pub(crate) mod nodes;
 
 use std::collections::BTreeMap;

@@ -180,7 +180,16 @@ const BOUNDARIES: &[(&str, &str)] = &[
     // Owners and hosts meet only through messages, even on one node.
     ("owner", "crate::host crate::engine"),
     ("host", "crate::owner crate::engine"),
-    ("volume", "crate::owner crate::host crate::engine"),
+    ("volumes", "crate::owner crate::engine"),
+    (
+        "volumes. volumes/copies volumes/data volumes/groups volumes/nodes",
+        "crate::host",
+    ),
+    // Updates and targets decide from the jobs and facts that they are given.
+    (
+        "owner/workloads/updates/rollout owner/targets. owner/targets/service. owner/targets/deadline owner/targets/sizes owner/targets/sleep",
+        "Owner",
+    ),
     // Nodes are chosen through `placement::select`.
     (
         "owner/scheduler owner/targets owner/zones owner/workloads/rebalance owner/workloads/moves scout volume engine",

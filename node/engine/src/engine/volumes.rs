@@ -13,7 +13,7 @@ use crate::context::{Ctx, context};
 use crate::effect::Effects;
 use crate::job::Job;
 use crate::owner::Owner;
-use crate::volumes::keeper::{Keeper, OwnedJobs};
+use crate::volumes::manager::{Manager, OwnedJobs};
 
 /// The state of a volume on its home.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,8 +52,8 @@ impl OwnedJobs for Owner {
 }
 
 impl Engine {
-    pub(super) fn keeper<'a>(&'a mut self, now: Time, fx: &'a mut Effects) -> Keeper<'a> {
-        Keeper {
+    pub(super) fn volume_manager<'a>(&'a mut self, now: Time, fx: &'a mut Effects) -> Manager<'a> {
+        Manager {
             now,
             gossip: &self.gossip,
             volumes: &mut self.volumes,
@@ -77,7 +77,7 @@ impl Engine {
         fx: &mut Effects,
     ) {
         match message {
-            JobMessage::Volumes(homes) => self.keeper(now, fx).on_volumes(from, homes),
+            JobMessage::Volumes(homes) => self.volume_manager(now, fx).on_volumes(from, homes),
             JobMessage::VolumesSum(sum) if sum == self.volumes.sum() => {}
             // These checksums do not mark replies, so only a node with an empty table sends one back.
             JobMessage::VolumesSum(_) => {
@@ -85,16 +85,20 @@ impl Engine {
             }
             JobMessage::VolumeCopies(mut copies) => {
                 copies.truncate(MAX_COPIES_PER_MESSAGE);
-                self.keeper(now, fx).learn_copies(copies, Some(from));
+                self.volume_manager(now, fx)
+                    .learn_copies(copies, Some(from));
             }
             JobMessage::VolumeCopiesSum(sum) if sum == self.volumes.copies.sum() => {}
             JobMessage::VolumeCopiesSum(_) => {
                 self.on_difference(Kind::Copies, from, self.volumes.copies.is_empty(), now, fx)
             }
             JobMessage::TakeVolume { volume, term } => {
-                self.keeper(now, fx).take_volume(from, (&volume, term));
+                self.volume_manager(now, fx)
+                    .take_volume(from, (&volume, term));
             }
-            JobMessage::GiveVolumes(copies) => self.keeper(now, fx).on_give_volumes(from, copies),
+            JobMessage::GiveVolumes(copies) => {
+                self.volume_manager(now, fx).on_give_volumes(from, copies)
+            }
             JobMessage::VolumeUnavailable { volume, reason } => {
                 self.volumes.note_refusal(from, volume, reason, now);
             }

@@ -7,7 +7,7 @@ use starling_wire::jobs::JobMessage;
 use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
 use starling_wire::{NodeId, VolumeCopy, VolumeHome};
 
-use super::{Keeper, RETRY_DELAY};
+use super::{Manager, RETRY_DELAY};
 use crate::effect::{CommandError, Effect, EventKind, Reply, Unpack, VolumeEffect};
 use crate::host::VolumeUsers;
 use crate::input::RequestId;
@@ -15,7 +15,7 @@ use crate::versions::knows_v7;
 use crate::volumes::copies::{Cause, Promotion};
 use crate::volumes::data::{Fault, Seen};
 
-impl Keeper<'_> {
+impl Manager<'_> {
     /// The copies that were captured together with `copy`, among those that `of` gives for a volume.
     fn generation<'a>(
         &'a self,

@@ -35,7 +35,7 @@ pub(crate) trait OwnedJobs {
 }
 
 /// The only part that changes [`Volumes`], with the state that it borrows for one input.
-pub(crate) struct Keeper<'a> {
+pub(crate) struct Manager<'a> {
     pub(crate) now: Time,
     pub(crate) gossip: &'a Gossip,
     pub(crate) volumes: &'a mut Volumes,
@@ -46,7 +46,7 @@ pub(crate) struct Keeper<'a> {
     pub(crate) touched: &'a mut bool,
 }
 
-impl Keeper<'_> {
+impl Manager<'_> {
     fn split(&mut self) -> (&mut dyn OwnedJobs, &mut Host, Ctx<'_>) {
         *self.touched = true;
         (self.owner, self.host, self.ctx.with_volumes(self.volumes))

@@ -24,8 +24,8 @@ impl OwnedJobs for BTreeMap<JobId, Job> {
 }
 
 /// Handles one input and the maintenance after it. Returns the operations on data.
-fn step(node: &mut Shared, input: impl FnOnce(&mut Keeper<'_>)) -> Vec<VolumeEffect> {
-    let mut keeper = Keeper {
+fn step(node: &mut Shared, input: impl FnOnce(&mut Manager<'_>)) -> Vec<VolumeEffect> {
+    let mut manager = Manager {
         now: at(2),
         gossip: &node.gossip,
         volumes: &mut node.volumes,
@@ -34,8 +34,8 @@ fn step(node: &mut Shared, input: impl FnOnce(&mut Keeper<'_>)) -> Vec<VolumeEff
         ctx: context!(node, at(2), &mut node.fx, ()),
         touched: &mut false,
     };
-    input(&mut keeper);
-    keeper.maintain_volumes();
+    input(&mut manager);
+    manager.maintain_volumes();
     let effects = node.fx.now.drain(..).filter_map(|effect| match effect {
         Effect::Volume(effect) => Some(effect),
         _ => None,
@@ -63,10 +63,10 @@ fn fail_over(node: &mut Shared, old: NodeId) -> bool {
         taken: at(1),
         parts: vec![PART],
     };
-    let effects = step(node, |keeper| {
-        keeper.on_volumes(old, home(old, 1));
-        keeper.learn_copies(vec![copy], Some(old));
-        keeper.take_volume(me, ("db", 1));
+    let effects = step(node, |manager| {
+        manager.on_volumes(old, home(old, 1));
+        manager.learn_copies(vec![copy], Some(old));
+        manager.take_volume(me, ("db", 1));
     });
     matches!(effects[..], [VolumeEffect::Unpack(_)])
 }
@@ -137,10 +137,10 @@ fn a_copy_counts_only_if_the_data_was_still_there() {
     for has_data in [true, false] {
         let mut node = new_home();
         let peer = node.peer;
-        step(&mut node, |keeper| {
-            keeper.copy_volume("db", peer).unwrap();
-            keeper.volumes_captured(vec![check(has_data)]);
-            keeper.volume_copied("db", peer, Ok(vec![PART]));
+        step(&mut node, |manager| {
+            manager.copy_volume("db", peer).unwrap();
+            manager.volumes_captured(vec![check(has_data)]);
+            manager.volume_copied("db", peer, Ok(vec![PART]));
         });
         assert_eq!(
             node.volumes.copies_of("db").any(|it| it.node == peer),

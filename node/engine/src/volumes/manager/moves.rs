@@ -9,7 +9,7 @@ use starling_wire::jobs::JobMessage;
 use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
 
 use super::copies::not_copied;
-use super::{Keeper, RETRY_DELAY};
+use super::{Manager, RETRY_DELAY};
 use crate::demand::least_need_of;
 use crate::effect::{CommandError, EventKind, Reply};
 use crate::job::Job;
@@ -24,7 +24,7 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(5);
 /// How long no task may use a volume after such a request: the other node may be promoting its copy.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl Keeper<'_> {
+impl Manager<'_> {
     /// Requests the promotion of copies whose home has been unreachable for longer than `lost_after`, for the jobs that
     /// this node acts for.
     pub(super) fn replace_homes(&mut self) {

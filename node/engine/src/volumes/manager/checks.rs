@@ -7,7 +7,7 @@ use starling_placement::Constraint;
 use starling_wire::update::Order;
 use starling_wire::{JobId, JobSpec, Time, VolumeHome};
 
-use super::{Keeper, POLL_INTERVAL, RETRY_DELAY};
+use super::{Manager, POLL_INTERVAL, RETRY_DELAY};
 use crate::effect::{CommandError, Effect, Effects, EventKind, Reply, VolumeEffect};
 use crate::host::VolumeUsers;
 use crate::input::VolumeCheck;
@@ -31,7 +31,7 @@ enum Gate {
     Refuse(String),
 }
 
-impl Keeper<'_> {
+impl Manager<'_> {
     /// Creates the records of volumes that an earlier version left without one. Copies and held tasks show that data
     /// must exist.
     pub(super) fn adopt_unrecorded_volumes(&mut self) {

@@ -9,7 +9,7 @@ use starling_placement::Resources;
 use starling_placement::select::Purpose;
 use starling_wire::{NodeId, StaticHash, Time, VolumeCopy, VolumePart};
 
-use super::{Keeper, RETRY_DELAY};
+use super::{Manager, RETRY_DELAY};
 use crate::demand::Demand;
 use crate::effect::{CommandError, Effect, EventKind, Inside, Reply, VolumeEffect};
 use crate::host::VolumeUsers;
@@ -116,7 +116,7 @@ impl Volumes {
     }
 }
 
-impl Keeper<'_> {
+impl Manager<'_> {
     /// Begins the copy of a group if it is due.
     pub(super) fn copy_group(&mut self, group: &Group, users: &VolumeUsers) {
         let now = self.now;
