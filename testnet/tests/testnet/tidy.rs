@@ -47,6 +47,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("node/daemon", "api backend cli content driver engine exec fleet gossip http ingress jobfile local net placement probe secrets services spec store transfer trust units volumes wire"),
     ("testnet/fuzz", "gossip jobfile request types wire"),
     ("testnet/sim", "engine gossip placement wire"),
+    ("testnet/schedules", "api engine exec local net peer sim trust views wire"),
     ("testnet/model", "placement sim"),
     ("testnet/whatif", "api engine gossip placement request sim wire"),
     ("testnet", "api engine fleet model placement probe sim units whatif wire"),

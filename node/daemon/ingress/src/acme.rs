@@ -45,7 +45,7 @@ const LOCAL: [&str; 10] = [
 pub(crate) struct Challenges(Arc<Mutex<BTreeMap<String, String>>>);
 
 /// Removes a challenge's response when dropped.
-struct ChallengeGuard(Challenges, String);
+pub(crate) struct ChallengeGuard(Challenges, String);
 
 impl Drop for ChallengeGuard {
     fn drop(&mut self) {
@@ -58,7 +58,7 @@ impl Challenges {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn open(&self, token: &str, answer: &str) -> ChallengeGuard {
+    pub(crate) fn open(&self, token: &str, answer: &str) -> ChallengeGuard {
         self.lock().insert(token.to_owned(), answer.to_owned());
         ChallengeGuard(self.clone(), token.to_owned())
     }

@@ -2,6 +2,9 @@
 //! node. Events warn of certificates that are about to expire.
 
 mod orders;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod schedules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

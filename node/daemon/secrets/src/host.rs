@@ -134,7 +134,7 @@ impl Secrets {
     }
 
     /// Asks the admins for a value in turn.
-    async fn request(&self, task: TaskId, id: &SecretId) -> Result<Sealed, ApiError> {
+    pub(crate) async fn request(&self, task: TaskId, id: &SecretId) -> Result<Sealed, ApiError> {
         let proof = self.0.node.handle.read(move |it| it.claim_proof(task.job));
         let proof = proof.await?.ok_or_else(|| {
             ApiError::new(

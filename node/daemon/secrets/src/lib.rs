@@ -25,6 +25,9 @@ mod host;
 mod manage;
 mod release;
 mod repair;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod schedules;
 mod seal;
 mod serve;
 mod tmpfs;

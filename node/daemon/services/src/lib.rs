@@ -42,6 +42,9 @@ mod proxy;
 mod reports;
 mod resolv_conf;
 mod routes;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod schedules;
 mod seen_ports;
 mod segment;
 mod serve;

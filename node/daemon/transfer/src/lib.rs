@@ -26,6 +26,9 @@ mod items;
 pub mod keep;
 mod rate_limit;
 mod results;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod schedules;
 mod serve;
 mod spread;
 mod stage;

@@ -1,0 +1,153 @@
+//! Secrets are set and removed during crashes and partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use data_encoding::BASE64;
+use starling_api::{RemoveSecret, SetSecret};
+use starling_net::CallReply;
+use starling_peer::secrets::SecretId;
+use starling_peer::{PeerRequest, reply};
+use starling_placement::Capability;
+use starling_schedules::{Access, Cluster, Node, Protocol, service};
+use starling_spec::SecretRef;
+use starling_types::NodeId;
+
+use crate::seal::label;
+use crate::{Parts, SealingKey, Secrets};
+
+starling_schedules::tests!(schedule);
+
+impl Protocol for Secrets {
+    async fn serve(self, (from, _): (NodeId, Access), request: PeerRequest, to: CallReply) {
+        if let PeerRequest::Secret(call) = request {
+            reply::send(to, &self.answer(from, call).await).await;
+        }
+    }
+}
+
+fn start(node: Node) -> Secrets {
+    let parts = Parts {
+        me: node.id,
+        key: SealingKey::from_seed(&node.id.0),
+        audit: node.audit(),
+        handle: node.handle,
+        net: node.peers,
+        clock: node.clock,
+    };
+    let secrets = Secrets::open(&node.dir, parts, &BTreeSet::new()).unwrap();
+    tokio::spawn(secrets.clone().maintain());
+    secrets
+}
+
+fn id(name: &str, version: &str) -> SecretId {
+    SecretId {
+        project: String::new(),
+        name: name.to_owned(),
+        version: version.parse().unwrap(),
+    }
+}
+
+async fn set(secrets: Secrets, name: &str, value: u8) -> Option<(SecretId, u8)> {
+    let mut request = SetSecret::default();
+    (request.name, request.base64) = (name.to_owned(), BASE64.encode(&[value]));
+    Some((id(name, &secrets.set(request).await.ok()?.version?), value))
+}
+
+async fn remove(secrets: Secrets, name: &str) -> Vec<SecretId> {
+    let mut request = RemoveSecret::default();
+    request.name = name.to_owned();
+    let removed = secrets
+        .remove(request)
+        .await
+        .into_iter()
+        .flat_map(|it| it.items);
+    removed.map(|it| id(name, &it.version)).collect()
+}
+
+/// The running nodes that store each value.
+fn stored(cluster: &Cluster<Secrets>) -> BTreeMap<SecretId, BTreeSet<NodeId>> {
+    let mut stored = BTreeMap::<_, BTreeSet<_>>::new();
+    for (node, secrets) in cluster.daemons() {
+        for entry in secrets.0.catalog.entries(|_| true) {
+            if !entry.is_removed {
+                stored.entry(entry.id).or_default().insert(node);
+            }
+        }
+    }
+    stored
+}
+
+fn schedule(seed: u64) {
+    let capability = (Capability::SECRETS.label, Capability::SECRETS.value);
+    let mut cluster = Cluster::new(seed, &[capability], start);
+    let node = cluster.any_admin();
+    let (first, _) = cluster.run(node, |it| set(it, "first", 100)).unwrap();
+    if seed.is_multiple_of(4) {
+        cluster.lose_files(node);
+    }
+    let (mut sets, mut removals, mut seen) = (Vec::new(), Vec::new(), Vec::new());
+    for value in 0..10 {
+        cluster.fault();
+        seen.extend(stored(&cluster));
+        let node = cluster.any_admin();
+        match cluster.draw(5) {
+            0 => removals.push(cluster.spawn(node, |it| remove(it, "brief"))),
+            1 | 2 => sets.push(cluster.spawn(node, |it| set(it, "brief", value))),
+            _ => sets.push(cluster.spawn(node, |it| set(it, "lasting", value))),
+        }
+    }
+    cluster.end_faults();
+    let sets = sets.into_iter().filter_map(|it| cluster.finish(it)?);
+    let mut values: BTreeMap<_, _> = sets.chain([(first.clone(), 100)]).collect();
+    let removals = Vec::from_iter(removals.into_iter().map(|it| cluster.finish(it)));
+    let removed: Vec<&SecretId> = removals.iter().flatten().flatten().collect();
+    // A removal that a crash interrupted may have taken effect.
+    values.retain(|id, _| {
+        !removed.contains(&id) && (id.name != "brief" || !removals.contains(&None))
+    });
+    let holders = cluster.admins.len().min(3);
+    cluster.within(90, |cluster| {
+        let stored = stored(cluster);
+        let lost = values.keys().find(|id| !stored.contains_key(id));
+        assert_eq!(lost, None, "an acknowledged value is lost");
+        let wrong = stored
+            .iter()
+            .find(|(id, nodes)| nodes.len() != holders || removed.contains(id));
+        wrong.map(|wrong| format!("{wrong:?} is stored; removed are {removed:?}"))
+    });
+    let catalogs = || cluster.daemons().map(|(_, it)| &it.0.catalog);
+    for (id, value) in &values {
+        let read = catalogs().filter_map(|it| it.value(id).ok());
+        assert_eq!(read.filter(|it| **it == [*value]).count(), holders);
+    }
+    for (id, nodes) in seen {
+        let exposed: BTreeSet<_> = catalogs()
+            .filter_map(|it| it.entry(&id))
+            .flat_map(|it| it.exposed)
+            .collect();
+        assert!(nodes.is_subset(&exposed), "{id:?} was on {nodes:?}");
+        assert!(!exposed.contains(&cluster.worker));
+    }
+    hosts_get_the_value(&mut cluster, &first);
+}
+
+fn hosts_get_the_value(cluster: &mut Cluster<Secrets>, id: &SecretId) {
+    cluster.within(60, |it| (!it.world.is_formed()).then(|| it.world.views()));
+    let (mut spec, mut secret) = (service("app", 3), SecretRef::default());
+    (secret.name, secret.version, secret.variable) =
+        (id.name.clone(), Some(id.version), "KEY".to_owned());
+    spec.secrets.push(secret);
+    spec.constraints = spec.implied_constraints();
+    cluster.world.submit(cluster.admins[0], spec).unwrap();
+    cluster.within(30, |it| {
+        (it.world.starts.len() < 3).then(|| "the tasks do not start".to_owned())
+    });
+    for (task, starts) in cluster.world.starts.clone() {
+        let id = id.clone();
+        let value = cluster.run(starts[0].1, async move |it| {
+            let sealed = it.request(task, &id).await.unwrap();
+            it.0.node.key.open(&label(&id), &sealed).unwrap()
+        });
+        assert_eq!(*value, [100]);
+    }
+}
