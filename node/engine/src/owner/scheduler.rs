@@ -65,7 +65,7 @@ pub(super) struct Scheduler {
     /// Moving average of the run time of successful tasks.
     mean_service: Duration,
     predictions: Predictions,
-    backoff: Distrusted,
+    distrusted: Distrusted,
     failing: Failing,
     /// For each volume without a home, the task whose start creates it.
     volume_makers: BTreeMap<String, TaskId>,
@@ -87,7 +87,7 @@ impl Default for Scheduler {
             requests: 0,
             mean_service: Duration::from_secs(1),
             predictions: Predictions::default(),
-            backoff: Distrusted::default(),
+            distrusted: Distrusted::default(),
             failing: Failing::default(),
             volume_makers: BTreeMap::new(),
             holds: Holds::default(),

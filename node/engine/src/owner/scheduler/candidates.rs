@@ -109,7 +109,7 @@ impl Failing {
 pub(super) fn sample_view<'a>(
     need: &Need<'_>,
     count: u32,
-    backoff: &Distrusted,
+    distrusted: &Distrusted,
     ctx: &mut Ctx<'a>,
 ) -> Vec<CachedNode<'a, NodeId>> {
     let gossip = ctx.gossip;
@@ -120,7 +120,7 @@ pub(super) fn sample_view<'a>(
         let members = gossip.members_from(&start).filter_map(usable);
         let view: Vec<_> = members.take(part).collect();
         let roomy = |known: &&CachedNode<'_, NodeId>| {
-            is_free(need, known) && backoff.trusts(&known.node, ctx.now)
+            is_free(need, known) && distrusted.trusts(&known.node, ctx.now)
         };
         if view.iter().filter(roomy).count() >= SAMPLE_SIZE / 8 + count as usize {
             return view;

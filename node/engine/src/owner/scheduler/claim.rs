@@ -245,7 +245,7 @@ impl Owner {
         } = answer;
         self.scheduler.claims.answered(request, from);
         if refused.is_empty() {
-            self.scheduler.backoff.clear(&from);
+            self.scheduler.distrusted.clear(&from);
             if let Some(job) = self.jobs.get_mut(&id)
                 && self.scheduler.queue.get(&job.queue_key()).is_none()
             {
@@ -259,7 +259,7 @@ impl Owner {
             && job.spec.need.fits(&free)
             && !job.is_host_bound()
         {
-            self.scheduler.backoff.add(from, ctx.now);
+            self.scheduler.distrusted.add(from, ctx.now);
         }
         if refused.is_empty() {
             self.placer().release_unneeded_holds(id, ctx);
@@ -377,7 +377,7 @@ impl Owner {
         let has_room = |node: &NodeId| {
             let member = ctx.gossip.member(node).and_then(as_candidate(ctx.gossip));
 
-            self.scheduler.backoff.trusts(node, ctx.now)
+            self.scheduler.distrusted.trusts(node, ctx.now)
                 && member.is_some_and(|known| is_free(&need, &known))
         };
         let others = found.iter().map(|candidate| candidate.node);

@@ -249,7 +249,7 @@ impl Placer<'_> {
                     most
                 };
                 (
-                    sample_view(&selector.need, sampled, &self.scheduler.backoff, ctx),
+                    sample_view(&selector.need, sampled, &self.scheduler.distrusted, ctx),
                     false,
                 )
             }

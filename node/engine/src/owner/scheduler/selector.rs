@@ -197,7 +197,7 @@ impl<'a> Selector<'a> {
             Binding::Apart(_) => Exclusion::NoVolumes,
             _ if lacks_data => Exclusion::AnonymousVolumes,
             _ if self.job.batch.avoids(node, self.now) => Exclusion::Declined,
-            _ if !self.scheduler.backoff.trusts(node, self.now) => Exclusion::Distrusted,
+            _ if !self.scheduler.distrusted.trusts(node, self.now) => Exclusion::Distrusted,
             _ => Exclusion::Unfit(Miss::Port(
                 self.scheduler.port_taken(self.job, node, self.jobs)?,
             )),
