@@ -282,6 +282,11 @@ impl Job {
             || self.spec.priority() == Priority::BestEffort
     }
 
+    /// Whether a host with free capacity may refuse a task because of the other tasks there.
+    pub(crate) fn may_conflict(&self) -> bool {
+        self.needs_host() || !self.spec.reserved_ports().is_empty()
+    }
+
     /// Whether free CPU, memory and disk on a node are not enough to place a task there.
     pub(crate) fn is_host_bound(&self) -> bool {
         self.needs_host() || self.spec.sharing.gang || asks_hosts(&self.spec)

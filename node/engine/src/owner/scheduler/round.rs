@@ -424,7 +424,7 @@ impl Placer<'_> {
         let job = self
             .jobs
             .get(&key.job)
-            .filter(|job| round.is_local || (job.needs_host() && is_spread(job)));
+            .filter(|job| round.is_local || (job.may_conflict() && is_spread(job)));
         let entry = self.scheduler.queue.get(key).filter(|entry| {
             job.is_some() && (!entry.waits() || entry.asked().len() < MAX_HOST_PROBES)
         });

@@ -107,7 +107,7 @@ impl<'a> Selector<'a> {
                     && (runs(Some(job.id)) || runs(job.spec.replaces)),
                 has_data: self.with_data.contains(id),
                 has_predecessor: shares_ports && runs(job.spec.replaces),
-                has_refused: asked.contains(id) && job.needs_host(),
+                has_refused: asked.contains(id) && job.may_conflict(),
                 was_asked: asked.contains(id),
                 replicas: spread.as_ref().map(|it| it.beside(id)),
                 distance: sites.as_ref().map_or(0.0, |it| it.distance(id)),
