@@ -275,7 +275,9 @@ impl Owner {
                 0
             };
             pause = refusal_delay(job);
-            job.asks_hosts |= refused.iter().any(|(.., why)| *why == Refusal::Slowed);
+            // A host at which projects compete serves only its waitlist, which a job joins after a probe.
+            job.asks_hosts |= job.refusals >= REFUSALS_PER_DOUBLING
+                || refused.iter().any(|(.., why)| *why == Refusal::Slowed);
             job.is_repelled |= refused.iter().any(|(.., why)| *why == Refusal::Constraint);
         }
         let mut rejected = Vec::new();
