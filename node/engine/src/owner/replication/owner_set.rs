@@ -85,7 +85,7 @@ impl Owner {
     }
 
     /// Replaces owners that are unreachable, have left or are draining, and adds owners to jobs that have too few. With
-    /// `again`, the record is also resent to owners that refused it.
+    /// `again`, the record is also resent to owners that refused it, and the others are asked whether they still have it.
     pub(in crate::owner) fn check_owners(&mut self, again: bool, ctx: &mut Ctx<'_>) {
         let peers: Vec<NodeId> = self
             .replication
@@ -119,10 +119,14 @@ impl Owner {
             if job.actor != ctx.me || !job.durable {
                 continue;
             }
+            if again && !job.state.is_over() {
+                // A node that is restored from a backup can return before its absence is noticed.
+                self.replication.broadcast_state(job, None, ctx.me);
+            }
             let replaced = |node: &&NodeId| unfit.contains(node) || job.refused_by.contains(node);
             let mut replaced: Vec<NodeId> = job.owners.iter().filter(replaced).copied().collect();
-            if several && replaced.is_empty() && !job.state.is_over() {
-                replaced.extend(zones::crowded(&job.owners, &admins, ctx));
+            if replaced.is_empty() && !job.state.is_over() {
+                replaced.extend(zones::crowded(&job.owners, || &admins, ctx));
             }
             changes.extend(replaced.into_iter().map(|node| (job.id, Some(node))));
             let missing = wanted.saturating_sub(job.owners.len());

@@ -69,6 +69,7 @@ impl Owner {
         // This node may have acted for it before a restart, and its disk has lost the record.
         let acted = actor == ctx.me;
         self.hold_copy(&copy, head, if acted { from } else { actor }, ctx);
+        self.ensure_audit(ctx);
         self.on_update_progress(id, ctx);
         self.merge_completion(from, &copy, ctx);
         self.merge(from, copy, ctx);
