@@ -32,6 +32,11 @@ impl Owner {
         let answer = self.take_new(from, actor, copy, ctx);
         if let Some(job) = self.jobs.get_mut(&id) {
             self.replication.forget_moved(id);
+            let has_announced = moved.teller == Some(ctx.me) && moved.generation == job.generation;
+            if has_announced && job.state.is_over() {
+                job.completion.announce(ctx.me);
+                ctx.fx.saves.push(saved::save_job(job));
+            }
             // The sender's owners do not know of the later term, in which other owners act.
             if let Some(other) = moved.actor.filter(|other| !job.owners.contains(other)) {
                 self.replication.co_owners.remove(job);
