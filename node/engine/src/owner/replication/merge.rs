@@ -316,9 +316,12 @@ impl Owner {
                 merged.announced.push((task.node, task_id, task.epoch));
             }
             let joined = join(job, &news);
+            let is_retried = |task: &Task| {
+                news.end.is_some() && news.generation < task.generation() && !is_service(&job.spec)
+            };
             if job
                 .task(news.index)
-                .is_some_and(|task| outranks(task, &news))
+                .is_some_and(|task| outranks(task, &news) || is_retried(task))
             {
                 // The sender has recorded a result that loses against the local one.
                 self.replication.send_state(from, id, Some(news.index));
