@@ -74,6 +74,18 @@ impl Placer<'_> {
         left
     }
 
+    /// The part of the `unused` allowance that the quota covers. After the quota was lowered, the allowances of replicas
+    /// can add up to more.
+    fn within_quota(&self, project: &str, quota: &Amounts, unused: &Amounts) -> Amounts {
+        let mut free = quota.clone();
+        let account = self.scheduler.accounts.get(project);
+        if let Some(others) = account.and_then(|it| it.others.as_ref()) {
+            free.subtract(&others.guaranteed, 1);
+        }
+        free.subtract(&self.scheduler.placed(project, self.jobs).guaranteed, 1);
+        unused.map(|name, left| left.min(free.get(name)))
+    }
+
     /// Whether `tasks` more tasks of a job stay within the allowance, regardless of other waiting jobs.
     pub(super) fn is_covered(&self, job: &Job, tasks: usize, ctx: &Ctx<'_>) -> bool {
         let quota = ctx
@@ -100,7 +112,8 @@ impl Placer<'_> {
         let (own, unused) = (job.spec.amounts(1), self.unused(project, quota));
         let tasks = |left: &Amounts| u32::try_from(left.times(&own)).unwrap_or(u32::MAX);
         let returning = tasks(&unused).min(self.unplaced(job, ctx.now).returning);
-        tasks(&self.left_for(job, quota, (unused, &own), ctx)).max(returning)
+        let left = self.left_for(job, quota, (unused, &own), ctx);
+        tasks(&self.within_quota(project, quota, &left)).max(returning)
     }
 
     /// The part of the unused allowance that no earlier job needs. It is exact unless it is less than `least`.
@@ -143,15 +156,7 @@ impl Placer<'_> {
             let (project, quota) = (&job.spec.project, ctx.projects.quota(&job.spec.project)?);
             let account = self.scheduler.accounts.get(project);
             let keys = account.iter().flat_map(|it| &it.jobs);
-            // After the quota was lowered, the allowances of replicas can add up to more.
-            let mut free = quota.clone();
-            if let Some(others) = account.and_then(|it| it.others.as_ref()) {
-                free.subtract(&others.guaranteed, 1);
-            }
-            free.subtract(&self.scheduler.placed(project, self.jobs).guaranteed, 1);
-            let mut unused = self
-                .unused(project, quota)
-                .map(|name, left| left.min(free.get(name)));
+            let mut unused = self.within_quota(project, quota, &self.unused(project, quota));
             for job in keys.filter_map(|key| self.jobs.get(&key.job)) {
                 if job.lacks_sizes() {
                     unused = Amounts::default();
