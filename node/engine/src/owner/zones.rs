@@ -1,7 +1,7 @@
 //! Failure domains. Nodes that fail together, such as a rack, a power strip or a site, share a `zone` label. A job's
 //! owners and a service's replicas are spread over zones where possible. A job's `spread` names another label.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use starling_gossip::Gossip;
 use starling_wire::{NodeId, Restart};
@@ -46,7 +46,11 @@ pub(super) fn apart_from(
 }
 
 /// An owner other than this node that shares its zone with another owner, although an unused zone has an eligible node.
-pub(super) fn crowded(owners: &[NodeId], able: &[NodeId], ctx: &Ctx<'_>) -> Option<NodeId> {
+pub(super) fn crowded<'a>(
+    owners: &[NodeId],
+    able: impl FnOnce() -> &'a [NodeId],
+    ctx: &Ctx<'_>,
+) -> Option<NodeId> {
     let zones: Vec<Option<&str>> = owners.iter().map(|owner| zone(owner, ctx)).collect();
     let (at, _) = zones.iter().enumerate().rev().find(|(at, here)| {
         let shared = here.is_some() && zones.iter().filter(|other| other == here).count() > 1;
@@ -56,16 +60,7 @@ pub(super) fn crowded(owners: &[NodeId], able: &[NodeId], ctx: &Ctx<'_>) -> Opti
         let zone = zone(node, ctx);
         zone.is_some() && !zones.contains(&zone)
     };
-    able.iter().any(other).then(|| owners.get(at).copied())?
-}
-
-/// Whether the nodes that could own jobs are of several zones.
-pub(super) fn are_several(able: &[NodeId], ctx: &Ctx<'_>) -> bool {
-    let zones = able
-        .iter()
-        .chain([&ctx.me])
-        .filter_map(|node| zone(node, ctx));
-    zones.collect::<BTreeSet<_>>().len() > 1
+    able().iter().any(other).then(|| owners.get(at).copied())?
 }
 
 /// Whether a job's replicas are placed one at a time, each where there are the fewest.

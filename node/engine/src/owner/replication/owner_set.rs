@@ -1,6 +1,7 @@
 //! The other owners of a job. They are chosen at submission, updated when they return, replaced when they stay
 //! unreachable, and added when the cluster grows.
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -110,10 +111,8 @@ impl Owner {
         }
         self.replication.prune_absent();
         let wanted = ctx.config.owners.clamp(1, MAX_OWNERS);
-        let able = able_owners(ctx);
-        // No admin yields to a worker in another zone.
-        let admins = admins_of(&able, ctx);
-        let several = zones::are_several(&admins, ctx);
+        // No admin yields to a worker in another zone. The view is sorted only if a job needs it.
+        let admins = LazyCell::new(|| admins_of(&able_owners(ctx), ctx));
         let mut changes: Vec<(JobId, Option<NodeId>)> = Vec::new();
         for job in self.jobs.values() {
             if job.actor != ctx.me || !job.durable {
@@ -135,6 +134,7 @@ impl Owner {
         if changes.is_empty() {
             return;
         }
+        let able = able_owners(ctx);
         for (id, node) in changes {
             let added = self.add_owner(id, node, &able, ctx);
             if let Some(node) = node.filter(|_| again && !added)
