@@ -154,6 +154,9 @@ pub(crate) struct AllocationRow {
     pub(crate) priority: Option<Priority>,
     #[serde(rename = "i", default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) items: Vec<AssignedItem>,
+    /// In an executor's note: whether the task is stopped if the spec is lost, because its host could not serve or size it.
+    #[serde(rename = "x", default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) needs_spec: bool,
 }
 
 /// The host that an owner has leased a task to.

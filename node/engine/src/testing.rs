@@ -46,6 +46,7 @@ pub(crate) fn cpu_amount(amount: u64) -> Amounts {
 /// The row of a task of the class `web` that reserves `cpu` millicores.
 pub(crate) fn allocation_row(owner: NodeId, cpu: u32) -> AllocationRow {
     AllocationRow {
+        needs_spec: false,
         epoch: 1,
         owner,
         need: Resources {

@@ -203,6 +203,7 @@ impl Allocation {
             owners,
             priority: self.grant.is_preemptible.then(|| self.priority()),
             items: self.grant.items.clone(),
+            needs_spec: false,
         }
     }
 }

@@ -55,6 +55,7 @@ impl SyntheticState {
                 owners: owners.to_vec(),
                 priority: Some(spec.priority()),
                 items,
+                needs_spec: false,
             };
             let task_id = job.task_id(index);
             self.add(actor, saved::save_task(task_id, &task));

@@ -115,6 +115,7 @@ fn all_kinds() -> Vec<Save> {
     (task.started, task.ended) = (Some(Time(5)), Some(Time(7)));
     task.ran = Some(Duration::from_micros(2));
     let held = AllocationRow {
+        needs_spec: false,
         epoch: 77,
         owner: a,
         need: Resources::default(),

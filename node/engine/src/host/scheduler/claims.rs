@@ -266,14 +266,13 @@ impl Host {
             spec,
             ..
         } = *claim;
+        let needs_spec = spec.restart == Restart::Always || !spec.sizing.is_default();
         if !self.jobs.contains(&task.job) {
             // A task outlives a crash of the daemon. Without the spec, its name, ports and volumes would be unknown.
             let save = saved::save_spec(task.job, spec);
-            ctx.fx.saves.push(if spec.restart == Restart::Always {
-                save
-            } else {
-                save.lazy()
-            });
+            ctx.fx
+                .saves
+                .push(if needs_spec { save } else { save.lazy() });
         }
         invariant!(
             self.held.get(&task).is_none(),
@@ -295,6 +294,7 @@ impl Host {
             owners: owners.to_vec(),
             priority: spec.sharing.preemptible.then(|| spec.priority()),
             items: admitted.free.items.take(&spec.sharing.resources),
+            needs_spec,
         };
         ctx.fx.saves.push(saved::save_allocation(task, &row).lazy());
         let note = codec::encode(&row);

@@ -23,6 +23,7 @@ type ExecutorTasks<'a> = BTreeMap<(TaskId, Epoch), &'a RecoveredTask>;
 /// Returns the allocations that are known after a restart, and the executor's remaining tasks.
 fn known_placements<'a>(
     rows: BTreeMap<TaskId, AllocationRow>,
+    specs: &BTreeMap<JobId, Arc<JobSpec>>,
     executor: &'a [RecoveredTask],
     ctx: &mut Ctx<'_>,
 ) -> (Restored<'a>, ExecutorTasks<'a>) {
@@ -46,7 +47,8 @@ fn known_placements<'a>(
         let newer = placements
             .get(&task)
             .is_none_or(|(known, _)| known.epoch < epoch);
-        if row.epoch != epoch || !newer {
+        let lacks_spec = row.needs_spec && held.ended.is_none() && !specs.contains_key(&task.job);
+        if row.epoch != epoch || !newer || lacks_spec {
             continue;
         }
         found.remove(&(task, epoch));
@@ -77,7 +79,7 @@ impl Host {
             .collect();
         self.workloads.started = ctx.now;
         self.drain.restore(draining, drain_deadline, ctx.now);
-        let (placements, found) = known_placements(rows, executor, ctx);
+        let (placements, found) = known_placements(rows, &specs, executor, ctx);
         for (task, (row, held)) in placements {
             let stage = Stage::restored(held);
             if held.is_none() {
