@@ -468,6 +468,9 @@ impl World {
             .instances
             .iter()
             .filter(|it| it.placement.1.job == job.id)
+            // The tasks of an unreachable daemon keep running beside their replacements.
+            .filter(|it| self.machines.at(it.placement.0).is_up())
+            .filter(|it| self.network.connects(at, it.placement.0))
             .count();
         // A task that is being moved runs twice.
         (self.is_steady() && running > range?.max? as usize + 1)

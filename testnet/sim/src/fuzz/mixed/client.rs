@@ -28,8 +28,9 @@ pub(super) struct Submitted {
     pub(super) commands: BTreeSet<String>,
     /// Whether the last acknowledged command was a stop.
     pub(super) is_stopped: bool,
-    /// The last acknowledged command. Replies can overtake each other.
-    last: RequestId,
+    /// The last acknowledged commands that set the count and `is_stopped`. Replies can overtake each other.
+    last_scale: RequestId,
+    last_switch: RequestId,
 }
 
 impl<'a> Run<'a> {
@@ -208,14 +209,16 @@ impl<'a> Run<'a> {
                 submitted.ids.push((job, owners.unwrap_or_default()));
                 submitted.disks = submitted.disks.min(copies as usize);
             }
-            submitted.last = submitted.last.max(request);
             match &*step.verb {
-                _ if request < submitted.last => {}
-                "scale" => submitted.count = step.number("count"),
-                "stop" => submitted.is_stopped = true,
-                "start" | "update" => {
-                    submitted.is_stopped = false;
-                    if step.verb == "start" && submitted.count == 0 {
+                "scale" if request > submitted.last_scale => {
+                    (submitted.count, submitted.last_scale) = (step.number("count"), request);
+                }
+                "stop" | "start" | "update" if request > submitted.last_switch => {
+                    (submitted.is_stopped, submitted.last_switch) = (step.verb == "stop", request);
+                    if step.verb == "start"
+                        && submitted.count == 0
+                        && request > submitted.last_scale
+                    {
                         submitted.count = submitted.spec.count;
                     }
                 }

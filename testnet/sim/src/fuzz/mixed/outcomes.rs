@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use starling_engine::{Job, TaskState};
+use starling_engine::{EventKind, Job, TaskState};
+use starling_wire::job::Reconcile;
 use starling_wire::{JobId, Restart};
 
 use super::client::Submitted;
@@ -215,11 +216,22 @@ impl Run<'_> {
             Verdict::Holds
         } else if job.spec.env.contains_key(FLAKY) || job.spec.sharing.gang {
             Verdict::Excused("it may have been reopened")
+        } else if job.spec.reconcile == Reconcile::Replacement && self.ran_after_its_end(id) {
+            Verdict::Excused("a replacement outranked the first result")
         } else if nodes.iter().any(|node| self.erased.contains(node)) {
             Verdict::Excused("the announcer's disk was restored")
         } else {
             Verdict::Violated(format!("was announced by {nodes:?}"))
         }
+    }
+
+    /// Whether a process of a job succeeded after the job's first announcement.
+    fn ran_after_its_end(&self, id: JobId) -> bool {
+        let mut events = self.world.events.iter();
+        let first = events.find(|(.., it)| (it.kind, it.job) == (EventKind::JobFinished, Some(id)));
+        let ends = self.world.ends.iter().filter(|(task, _)| task.job == id);
+        ends.flat_map(|(_, all)| all)
+            .any(|end| end.outcome.is_success() && first.is_some_and(|(at, ..)| end.at > *at))
     }
 
     /// The processes and records of a job, for a failure's message.
