@@ -19,6 +19,8 @@ use crate::saved;
 const RENEWALS: u32 = 4;
 /// The host shortens a lease by one part in this, because killing a task takes time.
 const MARGIN: u32 = 16;
+/// Number of lease periods after which a placement without its first lease gives its capacity back.
+const MAX_WAIT: u32 = 10;
 
 impl Host {
     /// Whether a job's tasks need a lease to run.
@@ -35,6 +37,7 @@ impl Host {
         else {
             return;
         };
+        self.end_long_waits(ctx);
         let mut asks: BTreeMap<NodeId, Vec<(TaskId, Epoch)>> = BTreeMap::new();
         for (task, lease) in &mut self.leases.held {
             let (Some(held), Some(entry)) = (self.held.get(task), self.jobs.get(&task.job)) else {
@@ -59,6 +62,21 @@ impl Host {
                 let tasks = chunk.to_vec();
                 ctx.send(owner, JobMessage::Lease { round, tasks });
             }
+        }
+    }
+
+    /// Returns placements to a reachable owner whose majority may be lost for good. It places them again when it has one.
+    fn end_long_waits(&mut self, ctx: &mut Ctx<'_>) {
+        let is_overdue = |task: &TaskId| {
+            self.held.get(task).is_some_and(|held| {
+                *held.stage() == Stage::Leasing
+                    && ctx.now.since(held.since) >= ctx.config.lease * MAX_WAIT
+                    && ctx.is_alive(&held.owner())
+            })
+        };
+        let overdue = self.leases.held.keys().copied().filter(is_overdue);
+        for task in overdue.collect::<Vec<_>>() {
+            self.stop(task, Outcome::Evicted, ctx);
         }
     }
 
