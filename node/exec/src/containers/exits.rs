@@ -245,6 +245,11 @@ pub(super) async fn cause(
             Err(error) if is_response(&error) => return Ok(Cause::Itself),
             Err(error) => return Err(error),
         };
+        // After a crash, the next runtime stops the containers that it finds, and may answer a request that began before.
+        let is_start = |event: &EventMessage| event.action.as_deref() == Some("start");
+        if !events.iter().any(is_start) && has_all_events(&fresh).await? {
+            return Ok(Cause::Runtime);
+        }
         match last_exit(&events) {
             Some(Initiator::Itself) => return Ok(Cause::Itself),
             Some(Initiator::Manual) if !watched => return Ok(Cause::Runtime),
@@ -263,11 +268,17 @@ pub(super) async fn cause(
             None => sleep(POLL_INTERVAL).await,
         }
     }
-    match event_history(&fresh, None).await {
-        Ok(events) if events.len() < EVENT_HISTORY_SIZE => Ok(Cause::Runtime),
+    Ok(match has_all_events(&fresh).await? {
+        true => Cause::Runtime,
+        false => Cause::Itself,
+    })
+}
+
+/// Whether the history certainly has all events since the runtime's start.
+async fn has_all_events(client: &RuntimeClient) -> Result<bool, Error> {
+    match event_history(client, None).await {
         Err(error) if !is_response(&error) => Err(error),
-        // The exit may have been dropped from the history.
-        _ => Ok(Cause::Itself),
+        events => Ok(events.is_ok_and(|events| events.len() < EVENT_HISTORY_SIZE)),
     }
 }
 

@@ -39,6 +39,8 @@ struct Restart {
     code: i64,
     /// Number of inspections that report the container as exited before it runs again.
     inspections: usize,
+    /// Whether the runtime has crashed instead, and its successor has stopped the container.
+    is_crash: bool,
 }
 
 impl Drop for Mock {
@@ -114,6 +116,9 @@ impl Mock {
                             r#"{{"Id":"c","State":{{"Status":"{status}","Running":{runs},"ExitCode":{code}}}}}"#
                         ),
                     )
+                }
+                ("GET", "/events") if restart.is_crash => {
+                    now(200, ["kill", "die"].iter().map(event).collect())
                 }
                 ("GET", "/events") => {
                     let all = ["start", "kill", "die", "start", "die"];
@@ -267,10 +272,30 @@ async fn a_manually_restarted_container_is_tracked_until_it_exits() {
     for restart in [(137, 1), (137, 2), (143, 1), (143, 2)] {
         let (code, inspections) = restart;
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let mock = Mock::of_restarted(dir.path(), Restart { code, inspections });
+        let mock = Mock::of_restarted(
+            dir.path(),
+            Restart {
+                code,
+                inspections,
+                is_crash: false,
+            },
+        );
         let outcome = end_in(dir.path(), &mock, launch()).await;
         assert_eq!(outcome, Outcome::Exited(7), "{restart:?}");
     }
+}
+
+/// No request fails, because the runtime crashes between two of them.
+#[tokio::test]
+async fn a_container_that_a_restarted_runtime_stops_is_lost() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let crash = Restart {
+        code: 0,
+        inspections: usize::MAX,
+        is_crash: true,
+    };
+    let mock = Mock::of_restarted(dir.path(), crash);
+    assert_eq!(end_in(dir.path(), &mock, launch()).await, Outcome::Lost);
 }
 
 /// An adopted task counts as running, and without steps also as ready.
