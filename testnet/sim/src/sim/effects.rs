@@ -233,7 +233,6 @@ impl World {
     pub(super) fn goes_down(&mut self, at: u32, peer: u32, last: Time) {
         let delay = self.network.one_way(at, peer, &mut self.rng);
         let heard = (self.now + delay).max(last + Duration::from_micros(1));
-        let down = Input::LinkDown(self.machines.node(at));
-        self.push(heard, peer, Action::Input(Box::new(down)));
+        self.push(heard, peer, Action::Reset(at));
     }
 }

@@ -37,7 +37,7 @@ pub(super) enum Action {
     /// The daemon processes its batch of inputs.
     Batch,
     DialArrives(u32),
-    /// The other end of a link has no such link.
+    /// The other end has closed a link, or has no such link. Like the transport, it is not reported if a new link is up.
     Reset(u32),
     /// A client submits a job to the machine.
     Submit(Attempt),

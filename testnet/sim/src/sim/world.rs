@@ -427,12 +427,6 @@ impl World {
             }
             _ if daemon_gone => {}
             Action::Lent { .. } => {}
-            Action::Reset(peer) => {
-                if !self.network.is_linked(at, peer) {
-                    let peer = self.machines.node(peer);
-                    self.feed(at, Input::LinkDown(peer));
-                }
-            }
             what if machine.paused > self.now => {
                 let until = machine.paused;
                 if matches!(what, Action::Tick) && machine.wake == Some(next.at) {
@@ -443,6 +437,12 @@ impl World {
                     what,
                     ..next
                 });
+            }
+            Action::Reset(peer) => {
+                if !self.network.is_linked(at, peer) {
+                    let peer = self.machines.node(peer);
+                    self.feed(at, Input::LinkDown(peer));
+                }
             }
             Action::Frame { from, bytes } => {
                 let from = self.machines.node(from);
