@@ -13,7 +13,7 @@ use starling_placement::NodeFacts;
 use starling_placement::plan::CachedNode;
 use starling_wire::jobs::JobMessage;
 use starling_wire::proofs::{JobFacts, JobProof};
-use starling_wire::{Message, NodeId, Time, encode_frame};
+use starling_wire::{Message, NodeId, NodeStatic, Time, encode_frame};
 
 use crate::config::Config;
 use crate::effect::{Effect, Effects, Event};
@@ -152,6 +152,23 @@ impl<V> Ctx<'_, V> {
     /// Whether a node is a live member.
     pub(crate) fn is_alive(&self, node: &NodeId) -> bool {
         self.gossip.state(node).is_some_and(MemberState::is_live)
+    }
+
+    /// Up to `count` other live members that understand a message. Successive turns reach all of them.
+    pub(crate) fn members_in_turn(
+        &self,
+        knows: fn(&NodeStatic) -> bool,
+        count: usize,
+        turn: u32,
+    ) -> Vec<NodeId> {
+        let members = self.gossip.members().filter(|member| {
+            member.node != self.me && member.state.is_live() && member.fixed.is_some_and(knows)
+        });
+        let mut nodes: Vec<NodeId> = members.map(|member| member.node).collect();
+        let first = (turn as usize).wrapping_mul(count) % nodes.len().max(1);
+        nodes.rotate_left(first);
+        nodes.truncate(count);
+        nodes
     }
 
     /// When a wait for replies ends, which on a LAN takes `timeout`.

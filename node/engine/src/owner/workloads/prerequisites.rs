@@ -21,7 +21,7 @@ use crate::versions::knows_v4;
 
 /// Interval at which the acting owners of the awaited jobs are queried.
 const QUERY_INTERVAL: Duration = Duration::from_millis(500);
-/// Every this many queries, all nodes are asked, because the acting owner may have changed.
+/// Every this many queries, other nodes are asked too, because the acting owner may have changed.
 const BROADCAST_EVERY: u32 = 8;
 /// Maximum number of nodes queried at a time.
 const MAX_ASKED: usize = 64;
@@ -205,17 +205,16 @@ impl Owner {
             return;
         };
         let spec = &job.spec;
-        let all = known.asked.is_multiple_of(BROADCAST_EVERY) || known.actors.is_empty();
+        let mut asked: BTreeSet<NodeId> = known.actors.values().copied().collect();
+        if known.asked.is_multiple_of(BROADCAST_EVERY) || known.actors.is_empty() {
+            let turn = if known.actors.is_empty() {
+                known.asked
+            } else {
+                known.asked / BROADCAST_EVERY
+            };
+            asked.extend(ctx.members_in_turn(knows_v4, MAX_ASKED, turn));
+        }
         known.asked = known.asked.wrapping_add(1);
-        let asked: BTreeSet<NodeId> = if all {
-            let members = ctx.gossip.members().filter(|member| {
-                let knows = member.fixed.is_some_and(knows_v4);
-                member.node != ctx.me && member.state.is_live() && knows
-            });
-            members.map(|member| member.node).take(MAX_ASKED).collect()
-        } else {
-            known.actors.values().copied().collect()
-        };
         for node in asked {
             let question = JobMessage::Await {
                 job: id,

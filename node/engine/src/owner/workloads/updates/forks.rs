@@ -46,7 +46,7 @@ impl Owner {
         if current.is_empty() {
             return;
         }
-        let mut nodes = self.next_members(REPORT_FANOUT, ctx);
+        let mut nodes = ctx.members_in_turn(knows_v7, REPORT_FANOUT, self.liveness.audits());
         if !self.liveness.audits().is_multiple_of(METERED_AUDITS) {
             nodes.retain(|node| !ctx.gossip.is_metered(&ctx.me) && !ctx.gossip.is_metered(node));
         }
@@ -67,18 +67,6 @@ impl Owner {
             .filter(|job| !job.is_updating() && self.is_on_half_of_owners(job, ctx))
             .map(|job| ServiceVersion::new(job.service(), job.id, job.submitted))
             .collect()
-    }
-
-    /// Up to `count` members that understand reports of versions. The selection moves on with each audit.
-    fn next_members(&self, count: usize, ctx: &Ctx<'_>) -> Vec<NodeId> {
-        let members = ctx.gossip.members().filter(|member| {
-            member.node != ctx.me && member.state.is_live() && member.fixed.is_some_and(knows_v7)
-        });
-        let mut nodes: Vec<NodeId> = members.map(|member| member.node).collect();
-        let first = (self.liveness.audits() as usize).wrapping_mul(count) % nodes.len().max(1);
-        nodes.rotate_left(first);
-        nodes.truncate(count);
-        nodes
     }
 
     /// Another node reports the versions that it acts for, or asks for one.
@@ -166,7 +154,7 @@ impl Owner {
         };
         let Some((since, _)) = self.workloads.updates.last_progress(id) else {
             self.workloads.updates.note_progress(id, ctx.now, 0);
-            for node in self.next_members(QUERY_FANOUT, ctx) {
+            for node in ctx.members_in_turn(knows_v7, QUERY_FANOUT, self.liveness.audits()) {
                 ctx.send(node, JobMessage::Versions(Versions::query(job.service())));
             }
             return;
