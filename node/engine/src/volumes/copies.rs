@@ -133,6 +133,8 @@ pub(crate) struct Promotion {
     pub(crate) cause: Cause,
     /// Whether the data of each volume was invalid before unpacking began; none until then.
     pub(crate) was_invalid: Option<Vec<bool>>,
+    /// Whether it is completed even if the lost home returns.
+    pub(crate) is_committed: bool,
 }
 
 impl Promotion {
@@ -141,6 +143,7 @@ impl Promotion {
             copies,
             cause,
             was_invalid: None,
+            is_committed: false,
         }
     }
 
