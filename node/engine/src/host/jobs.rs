@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use starling_wire::{JobId, JobSpec, NodeId, Time};
+use starling_wire::{JobId, JobSpec, NodeId, Restart, Time};
 
 use super::placements::Placements;
 use crate::invariant::violated;
@@ -32,6 +32,11 @@ pub(super) struct JobEntry {
     pub(super) count: u32,
     /// When its reports were last redirected because they went unanswered.
     pub(super) redirected: Time,
+}
+
+/// Whether a host could not serve or size a task without its spec.
+pub(super) fn needs_spec(spec: &JobSpec) -> bool {
+    spec.restart == Restart::Always || !spec.sizing.is_default()
 }
 
 /// The jobs that have placements on this host, and their owners.

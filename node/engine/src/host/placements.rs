@@ -8,6 +8,7 @@ use starling_placement::{ClassId, Priority, Resources};
 use starling_wire::{Epoch, Health, JobId, NodeId, Outcome, TaskId, Time};
 
 use super::delivery::Delivery;
+use super::jobs::{JobEntry, needs_spec};
 use super::monitor::cpu::CpuMeter;
 use super::monitor::pressure::Mark;
 use super::monitor::progress::Work;
@@ -193,17 +194,19 @@ impl Allocation {
     }
 
     /// The stored form of the allocation.
-    pub(super) fn row(&self, owners: Vec<NodeId>) -> AllocationRow {
+    pub(super) fn row(&self, job: Option<&JobEntry>) -> AllocationRow {
         AllocationRow {
             epoch: self.epoch,
             owner: self.owner,
             need: self.grant.demand.resources,
             since: self.since,
             class: self.grant.class_name.clone(),
-            owners,
+            owners: job.map(|job| job.owners.clone()).unwrap_or_default(),
             priority: self.grant.is_preemptible.then(|| self.priority()),
             items: self.grant.items.clone(),
-            needs_spec: false,
+            needs_spec: job
+                .and_then(|job| job.spec.as_deref())
+                .is_some_and(needs_spec),
         }
     }
 }

@@ -143,7 +143,7 @@ impl Host {
         invariant!(until > ctx.now, "{task} starts with an expired lease");
         held.advance(Stage::Starting);
         held.since = ctx.now;
-        let row = held.row(entry.owners.clone());
+        let row = held.row(Some(entry));
         let start = Effect::Start {
             task,
             epoch: held.epoch,
@@ -157,7 +157,7 @@ impl Host {
     /// Saves the start time of a placement.
     pub(in crate::host) fn save_start(&self, task: TaskId, ctx: &mut Ctx<'_>) {
         if let (Some(held), Some(entry)) = (self.held.get(&task), self.jobs.get(&task.job)) {
-            let row = held.row(entry.owners.clone());
+            let row = held.row(Some(entry));
             ctx.fx.saves.push(saved::save_allocation(task, &row).lazy());
         }
     }

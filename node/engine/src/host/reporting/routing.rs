@@ -105,7 +105,7 @@ impl Host {
             return violated!("cannot save the owners of {job}: it has no allocation");
         };
         for (task, held) in self.held.of_job(job) {
-            let row = held.row(entry.owners.clone());
+            let row = held.row(Some(entry));
             ctx.fx
                 .saves
                 .push(saved::save_allocation(*task, &row).lazy());

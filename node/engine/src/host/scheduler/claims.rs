@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use starling_placement::{Admission, Capacity, NodeFacts, Priority, Rejection};
-use starling_wire::Restart;
 use starling_wire::job::Partition;
 use starling_wire::jobs::{JobMessage, MAX_TASKS, Refusal};
 use starling_wire::replicas::MAX_OWNERS;
@@ -17,6 +16,7 @@ use crate::demand::{Demand, named_demand_of, need_of};
 use crate::effect::Effect;
 use crate::epoch;
 use crate::host::Host;
+use crate::host::jobs::needs_spec;
 use crate::host::placements::{Allocation, Stage};
 use crate::invariant::invariant;
 use crate::saved::{self, AllocationRow};
@@ -266,7 +266,7 @@ impl Host {
             spec,
             ..
         } = *claim;
-        let needs_spec = spec.restart == Restart::Always || !spec.sizing.is_default();
+        let needs_spec = needs_spec(spec);
         if !self.jobs.contains(&task.job) {
             // A task outlives a crash of the daemon. Without the spec, its name, ports and volumes would be unknown.
             let save = saved::save_spec(task.job, spec);

@@ -13,20 +13,23 @@ use crate::saved::{self, AllocationRow, MAX_NOTE};
 
 impl Host {
     /// Reports a rediscovered container to its owner, which decides whether it keeps running. A container without a
-    /// known owner is stopped.
+    /// known owner is stopped, like one that needs a spec which is lost.
     pub(in crate::host) fn on_found(&mut self, found: &RecoveredTask, ctx: &mut Ctx<'_>) {
         let (task, epoch) = (found.task, found.epoch);
+        let job = self.jobs.get(&task.job);
+        let spec = job.and_then(|entry| entry.spec.clone());
         let row = match self.held.get(&task) {
             // The owner has not acknowledged the loss yet.
             Some(held) if held.epoch == epoch && *held.stage() == Stage::Ended(Outcome::Lost) => {
-                let owners = self.jobs.get(&task.job).map(|entry| entry.owners.clone());
-                Some(held.row(owners.unwrap_or_default()))
+                Some(held.row(job))
             }
             Some(held) if held.epoch == epoch => return,
             Some(_) => None,
             None => {
                 let row = codec::decode_shared(&found.note, MAX_NOTE).ok();
-                row.filter(|row: &AllocationRow| row.epoch == epoch)
+                row.filter(|row: &AllocationRow| {
+                    row.epoch == epoch && (spec.is_some() || !row.needs_spec)
+                })
             }
         };
         let Some(row) = row else {
@@ -43,8 +46,6 @@ impl Host {
             self.jobs
                 .hold(task.job, &row.owners, epoch::term_of(epoch), None);
         }
-        let job = self.jobs.get(&task.job);
-        let spec = job.and_then(|entry| entry.spec.as_ref());
         let limit = spec.map_or(0, |spec| spec.max_slowdown);
         let mut held = Allocation::new(row, limit, Stage::Running, ctx.now);
         held.delivery.mark_found();

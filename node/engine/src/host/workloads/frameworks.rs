@@ -81,7 +81,7 @@ impl Host {
             task,
             epoch,
             spec: Arc::new(launch.apply(spec)),
-            note: codec::encode(&held.row(entry.owners.clone())),
+            note: codec::encode(&held.row(Some(entry))),
             lease: None,
         };
         if !launch.files.is_empty() {

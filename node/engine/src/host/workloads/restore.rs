@@ -162,9 +162,8 @@ impl Host {
                 continue;
             }
             let job = self.jobs.get(&task.job);
-            let owners = job.map(|entry| entry.owners.clone());
             let held = self.held.get(&task);
-            let row = held.map(|held| held.row(owners.unwrap_or_default()));
+            let row = held.map(|held| held.row(job));
             let start = Effect::Start {
                 task,
                 epoch,
