@@ -90,10 +90,18 @@ impl Owner {
                 None => return self.watch_actor(id, ctx),
             }
         }
+        if job.state.is_over()
+            && !ctx.is_alive(&job.actor)
+            && !self.replication.is_up_to_date(&job.actor, id)
+            && let Some(heir) = job.owners.iter().find(|owner| ctx.is_alive(owner))
+        {
+            // A finished job gets no successor, and this record would miss a retry.
+            self.replication.replicator.unsend(&job.actor);
+            self.replication.replicator.drop_for(&job.actor, id);
+            return self.replication.send_record(*heir, job);
+        }
         let is_synced = self.replication.is_up_to_date(&job.actor, id)
-            && job
-                .former
-                .iter()
+            && (job.former.iter().chain(&job.owners))
                 .all(|node| !ctx.is_alive(node) || self.replication.is_up_to_date(node, id));
         if is_synced {
             let head = job_copy(job, ctx.me, true, Vec::new(), false);

@@ -134,6 +134,8 @@ impl Owner {
             && comes_before(ctx.me, actor, &job.owners)
             && comes_before(ctx.me, actor, theirs);
         let mine = remote > known && actor == ctx.me;
+        // The later term may have other owners. The sender answers an outdated head with its own.
+        let lacks_head = remote > known && copy.head.is_none() && !job.owners.contains(&from);
         let answer = if reclaims || (mine && job.actor == ctx.me) {
             self.reclaim_leadership(id, from, &copy, ctx);
             Answer::Taken
@@ -146,7 +148,7 @@ impl Owner {
             }
             self.act_again(id, copy.term, ctx);
             Answer::Taken
-        } else if remote > known {
+        } else if remote > known && !lacks_head {
             if self.follow(id, actor, &copy, ctx) {
                 // Changes in flight may arrive before this reply, so the sender needs one more message after it.
                 self.replication.send_state(from, id, None);
@@ -154,7 +156,7 @@ impl Owner {
             } else {
                 Answer::Taken
             }
-        } else if remote < known {
+        } else if remote != known {
             self.replication.send_head(from, id);
             Answer::Owing
         } else {

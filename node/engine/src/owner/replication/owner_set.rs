@@ -257,17 +257,22 @@ impl Owner {
     pub(in crate::owner) fn owner_alive(&mut self, node: NodeId, ctx: &Ctx<'_>) {
         self.replication.mark_present(&node);
         self.replication.replicator.on_reachable(node);
+        // Any admin may have become an owner on the other side of a partition, with better results or a retry.
+        let is_asked = (ctx.gossip.sees_all() && ctx.is_admin(&node))
+            || self.replication.co_owners.contains(&node);
+        for job in self
+            .jobs
+            .values()
+            .take_while(|_| is_asked && node != ctx.me)
+        {
+            if job.state.is_over() && (job.counts.failed > 0 || job.generation > 0) {
+                self.replication.send_state(node, job.id, None);
+            }
+        }
         for id in self.replication.co_owners.jobs_of(&node) {
-            let Some(job) = self.jobs.get(&id) else {
+            let Some(job) = self.jobs.get(&id).filter(|job| !job.state.is_over()) else {
                 continue;
             };
-            if job.state.is_over() {
-                if job.counts.failed > 0 {
-                    // The peer may know of later owners, at which the job can be retried.
-                    self.replication.send_state(node, id, None);
-                }
-                continue;
-            }
             let hands_over = !job.owners.contains(&ctx.me) && !ctx.is_alive(&job.actor);
             if job.actor == node || (hands_over && job.owners.contains(&node)) {
                 // Its disk may lack the record that this one has.
@@ -312,6 +317,12 @@ fn is_able(member: &Member<'_>, ctx: &Ctx<'_>) -> bool {
 /// Whether this node can make `node` an owner of a job.
 fn can_join(job: &Job, node: &NodeId, ctx: &Ctx<'_>) -> bool {
     can_own(&job.spec, node, ctx) && ctx.proofs.can_delegate(job.id, node, ctx.gossip)
+}
+
+/// Whether a node owns a job, or could become an owner.
+pub(in crate::owner) fn may_act(job: &Job, node: &NodeId, ctx: &Ctx<'_>) -> bool {
+    job.owners.contains(node)
+        || (job.spec.partition == Partition::Keep && can_own(&job.spec, node, ctx))
 }
 
 /// Whether a job waits for others, or is run on each node.

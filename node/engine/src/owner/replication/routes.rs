@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use starling_wire::job::Partition;
 use starling_wire::{JobId, NodeId};
 
-use super::owner_set::can_own;
+use super::owner_set::may_act;
 use crate::context::Ctx;
 use crate::epoch::FIRST_TERM;
 use crate::job::Job;
@@ -56,8 +55,7 @@ impl Owner {
                 || (self.scheduler.placements().at(node)).any(|task| task.job == job.id)
         };
         let can_act = |node: &NodeId| {
-            let can_join = job.spec.partition == Partition::Keep && can_own(&job.spec, node, ctx);
-            (job.owners.contains(node) || can_join)
+            may_act(job, node, ctx)
                 && !job.refused_by.contains(node)
                 && ctx.gossip.member(node).is_some_and(|it| !it.load.draining)
         };

@@ -18,6 +18,7 @@ use crate::effect::{CommandError, Event, EventKind, Reply};
 use crate::input::Target;
 use crate::job::{Job, JobState};
 use crate::owner::Owner;
+use crate::owner::replication::owner_set::may_act;
 use crate::owner::timers::Timer;
 use crate::{saved, text};
 use rollout::Step;
@@ -203,7 +204,16 @@ impl Owner {
         if job.update.paused {
             return;
         }
+        let is_present = |node| {
+            ctx.gossip
+                .member(node)
+                .is_some_and(|it| it.state.is_live() && it.fixed.is_some())
+        };
         match self.jobs.get(&before) {
+            Some(old) if is_present(&old.actor) && !may_act(job, &old.actor, ctx) => {
+                let why = "an owner of the earlier version has returned, and cannot continue the update; apply it again";
+                self.begin_rollback(id, why, ctx);
+            }
             Some(old) if old.actor != ctx.me => {
                 let actor = old.actor;
                 self.workloads.updates.reset_progress(id);
