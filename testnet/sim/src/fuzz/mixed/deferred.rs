@@ -48,12 +48,6 @@ const OPEN: &[OpenFault] = &[
         features: &["restore"],
     },
     OpenFault {
-        description: "a restored home keeps a volume that it lacks",
-        oracle: "replicas",
-        symptom: "which has its volume",
-        features: &["restore", "copies lost-after"],
-    },
-    OpenFault {
         description: "a node that has missed a volume's home creates it again",
         oracle: "invariant",
         symptom: "with an empty volume",

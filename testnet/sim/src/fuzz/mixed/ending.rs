@@ -11,6 +11,8 @@ use crate::fuzz::run::SECOND;
 
 /// Longer than the ten minutes for which a rollback waits for unreachable owners, and a metered node for a comparison.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1_300);
+/// Maximum time for which results may be wrong. Their expiry would otherwise end the violation.
+const RESULTS_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time for which a settled cluster is observed.
 const QUIET_SECONDS: u32 = 15;
 /// Maximum frames per second, job and node in a settled cluster. A loop of retries without a delay sends hundreds.
@@ -93,15 +95,22 @@ impl Run<'_> {
         judge: impl Fn(&Self) -> Vec<(&'static str, Verdict)>,
     ) -> Result<(), Failure> {
         let deadline = self.world.now() + SETTLE_TIMEOUT;
+        let mut last_correct = self.world.now();
         loop {
             act(self);
             self.wait(3 * SECOND)?;
-            let verdicts = judge(self);
-            if self.world.now() >= deadline
-                || !verdicts
-                    .iter()
-                    .any(|(_, it)| matches!(it, Verdict::Violated(_)))
+            let (mut verdicts, now) = (judge(self), self.world.now());
+            let is_violated = |(_, it): &(_, Verdict)| matches!(it, Verdict::Violated(_));
+            if !verdicts
+                .iter()
+                .any(|it| it.0 == "results" && is_violated(it))
             {
+                last_correct = now;
+            } else if now >= last_correct + RESULTS_TIMEOUT {
+                verdicts.retain(|it| it.0 == "results");
+                return self.record(verdicts);
+            }
+            if now >= deadline || !verdicts.iter().any(is_violated) {
                 return self.record(verdicts);
             }
         }

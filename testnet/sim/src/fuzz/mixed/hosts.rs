@@ -122,11 +122,12 @@ impl Run<'_> {
 
     fn volume_obstacle(&self, spec: &JobSpec, volume: &str) -> Option<&'static str> {
         let is_full = |machine: &Machine| suits(machine, spec) && vacancies(machine, spec) == 0;
-        let mut homes = self
-            .world
-            .live()
-            .filter(|it| it.volumes.disk.contains_key(volume));
-        if homes.any(is_full) {
+        // A machine that is restored from a backup stays the home, and gets the data back with its next task.
+        let is_home = |it: &&Machine| {
+            it.volumes.disk.contains_key(volume)
+                || (self.erased.contains(&it.node) && it.volumes.written.contains_key(volume))
+        };
+        if self.world.live().filter(is_home).any(is_full) {
             return Some("the volume's machine has no capacity");
         }
         let erased = self

@@ -28,8 +28,9 @@ impl Run<'_> {
                 ("last-command", self.last_command(job)),
                 ("status", self.status(job)),
             ],
-            spec if spec.batch.offers => vec![("results", self.launches(job, *id))],
+            spec if spec.batch.offers => vec![("completion", self.launches(job, *id))],
             _ => vec![
+                ("completion", self.completion(job, *id)),
                 ("results", self.results(job, *id)),
                 ("announcement", self.announcement(job, *id)),
             ],
@@ -161,11 +162,20 @@ impl Run<'_> {
         }
     }
 
-    /// A batch job finishes, and all owners show the results that its processes had.
+    /// A batch job finishes on all its owners.
+    fn completion(&self, job: &Submitted, id: JobId) -> Verdict {
+        let is_open = self.world.records(id).any(|(_, it)| !it.state.is_over());
+        match is_open || !self.history.finished.contains(&id) {
+            true => self.lacks(job, "has not finished".to_owned()),
+            false => Verdict::Holds,
+        }
+    }
+
+    /// All owners of a finished job show the results that its processes had.
     fn results(&self, job: &Submitted, id: JobId) -> Verdict {
         let records: Vec<&Job> = self.world.records(id).map(|(_, it)| it).collect();
-        if !self.history.finished.contains(&id) || records.iter().any(|it| !it.state.is_over()) {
-            return self.lacks(job, "has not finished".to_owned());
+        if records.is_empty() || records.iter().any(|it| !it.state.is_over()) {
+            return Verdict::Excused("it is unfinished, or its records have expired");
         }
         if records.iter().any(|it| it.counts != records[0].counts) {
             return Verdict::Violated("has different results on its owners".to_owned());
