@@ -79,13 +79,18 @@ impl RoundTrip {
         Some(Backoff::new(FIRST_INTERVAL, MAX_INTERVAL).nth(self.samples - 1))
     }
 
+    /// Ends the sampling, so that it can begin again.
+    pub(crate) const fn reset_samples(&mut self) {
+        (self.samples, self.pending) = (0, None);
+    }
+
     pub(crate) const fn on_timed_out(&mut self, now: Time) {
         self.timed_out = Some(now);
     }
 
     /// A new link may take another route, so it is measured again.
     pub(crate) fn on_link_up(&mut self, now: Time) {
-        (self.samples, self.pending) = (0, None);
+        self.reset_samples();
         let timed_out = self.timed_out.take();
         if timed_out.is_some_and(|at| now.since(at) < FALSE_DEATH_WINDOW) {
             let most = now + MAX_DOUBLINGS * DOUBLING_LIFETIME;

@@ -34,6 +34,8 @@ const ISOLATION_DELAY: Duration = Duration::from_secs(10);
 const FAR_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after which an unanswered sample is repeated.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum interval between the samples of a far link in a large cluster, where most watches are shorter than this.
+const SPARSE_INTERVAL: Duration = Duration::from_secs(30);
 /// The most that round trips add to a timeout.
 const MAX_ROUND_TRIP: Duration = Duration::from_secs(3);
 
@@ -122,9 +124,13 @@ impl Gossip {
         if !self.links.is_linked(&node) {
             return;
         }
+        let is_needed = self.links.full || self.detect.watch.contains(&node);
         let Some(link) = self.links.round_trip_mut(&node) else {
             return;
         };
+        if !is_needed {
+            return link.reset_samples();
+        }
         let (seq, rumours) = (self.detect.seq, Vec::new());
         self.detect.seq = seq.wrapping_add(1);
         link.begin_sample(seq, now);
@@ -133,11 +139,16 @@ impl Gossip {
     }
 
     pub(crate) fn on_ack(&mut self, now: Time, from: NodeId, seq: u32) {
+        let is_large = !self.links.full;
         let link = self.links.round_trip_mut(&from);
         let Some(link) = link.filter(|link| link.is_pending(seq)) else {
             return;
         };
         match link.end_sample(now) {
+            Some(interval) if is_large && link.is_far() => {
+                let next = now + interval.max(SPARSE_INTERVAL);
+                self.timers.set(Timer::Sample(from), next);
+            }
             Some(interval) => self.timers.set(Timer::Sample(from), now + interval),
             None => self.timers.cancel(Timer::Sample(from)),
         }

@@ -25,6 +25,9 @@ const MAX_REPORTERS: usize = 24;
 const BATCH_DELAY: Duration = Duration::from_secs(5);
 /// Minimum interval between publications about a class.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(30);
+/// Among many aggregators, some pair cell always deviates by chance. They correct one only this long after the last
+/// publication about its class.
+const CORRECTION_INTERVAL: Duration = Duration::from_secs(300);
 /// Beyond this number of values in a cell, further values that agree are not published.
 const SUFFICIENT_COUNT: u32 = 16;
 /// The prior variance and its weight in values. The variance of a few values is unreliable on its own.
@@ -178,6 +181,8 @@ pub(super) fn total<'a>(column: &str, reports: impl Iterator<Item = &'a Report>)
 pub(crate) struct AggregateStore {
     classes: BTreeMap<String, Class>,
     due: BTreeSet<(Time, String)>,
+    /// Whether views are samples, so that each has its own aggregators.
+    pub(super) has_many_rivals: bool,
 }
 
 impl AggregateStore {
@@ -241,8 +246,13 @@ impl AggregateStore {
             let cells = class.pairs.cells(now);
             let mut totals = class.totals(cells.len());
             let previous = previous.map(|open| &open.seen);
+            let last = table
+                .cell(&name, ALL)
+                .next()
+                .filter(|_| self.has_many_rivals);
+            let corrects = last.is_none_or(|it| date.since(measured_at(it)) >= CORRECTION_INTERVAL);
             if !is_news(&name, &totals, previous, table, date)
-                && !pairs::is_news(&cells, &table.pairs(&name, date), &previous_pairs)
+                && !pairs::is_news(&cells, &table.pairs(&name, date), &previous_pairs, corrects)
             {
                 continue;
             }

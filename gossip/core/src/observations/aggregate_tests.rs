@@ -152,6 +152,31 @@ fn a_restarted_aggregator_keeps_its_pair_cells_and_does_not_repeat_them() {
     }
 }
 
+#[test]
+fn one_of_many_aggregators_corrects_a_pair_only_after_an_interval() {
+    for (has_many_rivals, expected) in [(false, [1, 1, 0]), (true, [1, 0, 1])] {
+        let mut table = Observations::new(Limits::of(100));
+        let mut stores = [(); 2].map(|()| AggregateStore {
+            has_many_rivals,
+            ..AggregateStore::default()
+        });
+        let published = [(0, 1.0, 0), (1, 2.0, 100), (1, 2.0, 400)].map(|(index, mean, now)| {
+            let store = &mut stores[usize::from(index)];
+            for node in 1..=3 {
+                report(
+                    store,
+                    node,
+                    PairColumn::Time(beside(1)).name(),
+                    mean,
+                    at(now),
+                );
+            }
+            publish_due(store, NodeId([100 + index; 32]), &mut table, at(now + 10))
+        });
+        assert_eq!(published, expected);
+    }
+}
+
 /// The aggregated mean after one node has reported each of `means`.
 fn summed(means: &[f32]) -> f64 {
     let (mut store, mut table) = (

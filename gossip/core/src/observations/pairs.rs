@@ -130,8 +130,13 @@ fn best(mut cells: Vec<PairCell>) -> Vec<PairCell> {
 }
 
 /// Whether an aggregator's cells are worth publishing: they have a new failure, add enough values, or contradict the
-/// table. `known` has the table's cells, and `previous` the aggregator's last publication.
-pub(super) fn is_news(cells: &[PairCell], known: &[PairCell], previous: &[PairCell]) -> bool {
+/// table while it `corrects` that. `known` has the table's cells, and `previous` the aggregator's last publication.
+pub(super) fn is_news(
+    cells: &[PairCell],
+    known: &[PairCell],
+    previous: &[PairCell],
+    corrects: bool,
+) -> bool {
     let find = |cells: &[PairCell], pair| {
         let at = cells.binary_search_by_key(&pair, |cell| cell.pair);
         at.map_or_else(|_| PairCell::new(pair), |at| cells[at])
@@ -145,7 +150,9 @@ pub(super) fn is_news(cells: &[PairCell], known: &[PairCell], previous: &[PairCe
         let count = both[0].count.max(both[1].count).min(SUFFICIENT_COUNT);
         let is_changed =
             count > 0.0 && cell.count >= SUFFICIENT_COUNT && both.iter().all(disagrees);
-        if is_changed || (cell.failures > 0.0 && both.iter().all(|other| other.failures <= 0.0)) {
+        if (corrects && is_changed)
+            || (cell.failures > 0.0 && both.iter().all(|other| other.failures <= 0.0))
+        {
             return true;
         }
         // The first value of a cell is worth most.

@@ -233,6 +233,7 @@ impl Gossip {
         {
             self.publish_observation(now, &seen, &[], out);
         }
+        self.aggregates.has_many_rivals = self.samples();
         while let Some((seen, pairs)) =
             self.aggregates
                 .next_observation(self.me, &self.table, now, date)
