@@ -97,7 +97,7 @@ pub fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
     )
 }
 
-/// Posts `body`, and fails on an error status.
+/// Posts `body`, and fails on an error status or a redirect.
 pub async fn post(url: &str, headers: &[(&str, &str)], body: String) -> Result<(), HttpError> {
     Client::new(TIMEOUT).post(url, headers, body).await
 }
@@ -165,7 +165,7 @@ impl Client {
         request.headers_mut().entry(CONTENT_TYPE).or_insert(text);
         let response = self.send(request, 0).await?;
         match (response.status(), retry_after(&response)) {
-            (status, _) if status.as_u16() < 400 => Ok(()),
+            (status, _) if status.is_success() => Ok(()),
             (status, Some(delay)) => Err(HttpError::RetryAfter(status, delay)),
             (status, None) => Err(HttpError::Status(status)),
         }

@@ -114,8 +114,8 @@ async fn plain_http_needs_no_certificates_and_sends_credentials() {
 }
 
 #[tokio::test]
-async fn statuses_from_400_fail_and_the_body_is_not_awaited() {
-    for (status, succeeds) in [(200, true), (302, true), (400, false), (503, false)] {
+async fn statuses_from_300_fail_and_the_body_is_not_awaited() {
+    for (status, succeeds) in [(200, true), (302, false), (400, false), (503, false)] {
         let response = format!("HTTP/1.1 {status} X\r\nContent-Length: 1000000000\r\n\r\n");
         let (address, _server) = serve(move |stream| respond(stream, response)).await;
         match post_to(client(&[]), &format!("http://{address}")).await {
