@@ -65,7 +65,9 @@ impl Host {
                 // The owner of the later term may be gone for good. The owner that receives the reports instead then
                 // knows where they must go.
                 let is_asked = first.is_some_and(|(_, held)| held.owner() == from);
-                if is_asked && item.actor != from && ctx.is_alive(&item.actor) {
+                // If all owners of the later term are gone, only this one can learn of the tasks.
+                let is_abandoned = !entry.owners.iter().any(|owner| ctx.is_alive(owner));
+                if (is_abandoned || (is_asked && item.actor != from)) && ctx.is_alive(&item.actor) {
                     self.route_to(item.job, item.actor);
                 }
                 continue;

@@ -88,7 +88,7 @@ impl Run<'_> {
         if let Some(obstacle) = spec
             .volumes
             .first()
-            .and_then(|volume| self.volume_obstacle(spec, volume))
+            .and_then(|volume| self.volume_obstacle(job, volume))
         {
             return Some(obstacle);
         }
@@ -120,7 +120,8 @@ impl Run<'_> {
         })
     }
 
-    fn volume_obstacle(&self, spec: &JobSpec, volume: &str) -> Option<&'static str> {
+    fn volume_obstacle(&self, job: &Submitted, volume: &str) -> Option<&'static str> {
+        let spec = &job.spec;
         let is_full = |machine: &Machine| suits(machine, spec) && vacancies(machine, spec) == 0;
         // A machine that is restored from a backup stays the home, and gets the data back with its next task.
         let is_home = |it: &&Machine| {
@@ -129,6 +130,22 @@ impl Run<'_> {
         };
         if self.world.live().filter(is_home).any(is_full) {
             return Some("the volume's machine has no capacity");
+        }
+        // A claim makes its host the home, and no other node knows whether the process has started.
+        let starts = self
+            .world
+            .starts
+            .iter()
+            .filter(|(task, _)| job.ids.iter().any(|(id, _)| *id == task.job));
+        let mut hosts = starts.flat_map(|(_, all)| all).map(|(_, node)| node);
+        if hosts.any(|node| self.destroyed.contains(node))
+            && self
+                .world
+                .machines
+                .iter()
+                .all(|it| !it.volumes.written.contains_key(volume))
+        {
+            return Some("the volume's home was destroyed before its first task ran");
         }
         let erased = self
             .erased
