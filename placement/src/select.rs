@@ -24,7 +24,7 @@ pub enum Purpose {
     Move,
     /// The holder of a volume's copy. A node that is too small for the job can still serve the copy to the next home.
     Copy,
-    /// The next home of a volume.
+    /// The next home of a volume. A free node comes first, because it can fetch the copy.
     Home,
 }
 
@@ -186,6 +186,8 @@ impl<'a, K: Copy> Selection<'a, '_, K> {
             self.prefer(tier, |(node, it)| {
                 (it.is_metered, !need.resources.fits(&node.facts.capacity))
             });
+        } else if purpose == Purpose::Home {
+            self.prefer(tier, |(node, _)| !need.resources.fits(&node.load.free));
         }
         self.prefer(tier, |(node, it)| {
             (it.is_served, !(it.has_data && is_open(node)))

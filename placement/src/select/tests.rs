@@ -133,4 +133,5 @@ fn preferences_order_and_exclude_nothing() {
         outcome(Copy, |it| it.0.facts.capacity = cores(1)).0,
         [[1], [0]]
     );
+    assert_eq!(outcome(Home, |it| it.0.load.free = cores(1)).0, [[1], [0]]);
 }

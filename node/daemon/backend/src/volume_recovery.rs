@@ -166,12 +166,26 @@ impl Cluster {
         let node = match &request.node {
             Some(node) => self.named_node(node).await?,
             None if is_reachable(status.node_state) && !older => parse(&status.node)?,
+            None if !older && let Some(node) = self.next_home(&volume).await? => node,
             None => parse(&copy.node)?,
         };
         if node == parse(&self.me)? {
             return self.local.promote_volume(volume, older).await;
         }
         self.ask_recent(node, call::Promote { volume, older }).await
+    }
+
+    /// The best home for the job that uses a volume. Only its owners know that job.
+    async fn next_home(&self, volume: &str) -> Result<Option<NodeId>, ApiError> {
+        let jobs = self.take_snapshot().await?.jobs.into_iter();
+        let mut specs = jobs.filter_map(|job| starling_request::spec_from_request(job.spec).ok());
+        let Some(spec) = specs.find(|spec| spec.kept_volumes().any(|name| name == volume)) else {
+            return Ok(None);
+        };
+        let volume = volume.to_owned();
+        self.local
+            .read(move |it| it.next_home(&volume, &spec))
+            .await
     }
 
     async fn adopt(&self, volume: String, request: AdoptVolume) -> Result<VolumeView, ApiError> {

@@ -57,7 +57,13 @@ pub(crate) fn peers(gossip: &Gossip) -> impl Iterator<Item = Member<'_>> {
         .filter(|it| it.state == MemberState::Alive && it.node != gossip.me())
 }
 
-/// The eligible peers, in any order.
-pub(crate) fn eligible(purpose: Purpose, need: Need<'_>, gossip: &Gossip) -> Vec<NodeId> {
-    tiers(purpose, need, peers(gossip), |_| true, gossip).concat()
+/// The peers that can hold a copy, in any order.
+pub(crate) fn holders(need: Need<'_>, gossip: &Gossip) -> Vec<NodeId> {
+    tiers(Purpose::Copy, need, peers(gossip), |_| true, gossip).concat()
+}
+
+/// The peers to which a volume may be handed over. Full ones count only if all are full.
+pub(crate) fn homes(need: Need<'_>, gossip: &Gossip) -> Vec<NodeId> {
+    let tiers = tiers(Purpose::Home, need, peers(gossip), |_| true, gossip);
+    tiers.into_iter().next().unwrap_or_default()
 }

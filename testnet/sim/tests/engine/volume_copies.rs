@@ -117,6 +117,62 @@ fn a_lost_home_is_replaced_by_a_recent_copy() {
     }
 }
 
+/// A running service of three cores on one of three nodes, whose holder is full. Returns its home, the holder and the third.
+fn with_full_holder(seed: u64) -> (World, JobId, [NodeId; 3]) {
+    let (mut world, nodes) = world(seed, 3);
+    let mut spec = service(5 * SECOND, Some(10 * SECOND));
+    spec.need.cpu = 3_000;
+    let (job, home) = start(&mut world, nodes[0], spec);
+    let copy = world.engine(home).unwrap().volume_copies().next();
+    let holder = copy.unwrap().node;
+    let third = nodes.into_iter().find(|it| ![home, holder].contains(it));
+    fill(&mut world, holder);
+    (world, job, [home, holder, third.unwrap()])
+}
+
+fn fill(world: &mut World, node: NodeId) {
+    let mut spec = service(SECOND, None);
+    let name = world.machines[&node].fixed.name.clone();
+    spec.constraints = vec![format!("name={name}").parse().unwrap()];
+    (spec.name, spec.need.cpu) = (name, 3_000);
+    (spec.volumes, spec.volume_copies) = Default::default();
+    let job = world.submit(node, spec).unwrap();
+    world.run_for(10 * SECOND);
+    assert_eq!(running(world, job), [node]);
+}
+
+fn drain(world: &mut World, node: NodeId) {
+    let deadline = Some(600 * SECOND);
+    world.command(node, Command::Drain { on: true, deadline });
+}
+
+#[test]
+fn a_failover_and_a_drain_pass_over_a_full_holder() {
+    for seed in 0..8 {
+        let (mut world, job, [home, _, free]) = with_full_holder(seed);
+        if seed % 2 == 0 {
+            world.lose(home);
+            world.run_for(5 * SECOND);
+            let engine = world.engine(free).unwrap();
+            let spec = &engine.job(job).unwrap().spec;
+            assert_eq!(engine.next_home("db", spec), Some(free), "seed {seed}");
+        } else {
+            drain(&mut world, home);
+        }
+        let has_moved = |world: &World| running(world, job) == [free];
+        assert!(world.run_until(60 * SECOND, has_moved), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_drain_keeps_a_service_with_copies_while_all_other_nodes_are_full() {
+    let (mut world, job, [home, _, third]) = with_full_holder(1);
+    fill(&mut world, third);
+    drain(&mut world, home);
+    world.run_for(60 * SECOND);
+    assert_eq!(running(&world, job), [home]);
+}
+
 #[test]
 fn a_metered_node_holds_a_copy_only_while_no_other_node_can() {
     for seed in 0..8 {

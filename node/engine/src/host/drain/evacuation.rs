@@ -6,10 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use starling_placement::select::is_free;
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
 use starling_wire::{Epoch, JobSpec, NodeId, Outcome, TaskId, Time};
 
 use crate::context::Ctx;
+use crate::demand::need_of;
 use crate::host::Host;
 use crate::host::placements::{Allocation, Stage};
 use crate::replicas::{DRAIN_PERIOD, destinations, is_service, takes_connections};
@@ -148,7 +150,10 @@ impl Host {
         }
         if spec.binding_volumes().next().is_some() {
             // The replacement starts only after the volumes have moved, which needs the task to have ended.
-            let moves = !self.is_leaving() && self.can_release_volumes(&spec);
+            let is_free = |node| is_free(&need_of(&spec), &node);
+            let moves = !self.is_leaving()
+                && self.can_release_volumes(&spec)
+                && destinations(&spec, ctx.me, ctx).any(is_free);
             return if moves { Action::Evict } else { Action::Keep };
         }
         let owner = ctx.gossip.member(&held.owner());

@@ -19,7 +19,7 @@ use crate::volumes::Volumes;
 use crate::volumes::copies::Sending;
 use crate::volumes::data::LocalVolume;
 use crate::volumes::groups::Group;
-use crate::volumes::nodes::{self, eligible};
+use crate::volumes::nodes;
 
 /// Delay between the end of the last task and the final copy. A restart or an update begins its task sooner.
 const FINAL_COPY_DELAY: Duration = Duration::from_secs(2);
@@ -90,7 +90,7 @@ impl Volumes {
         }
         let mut to = tiers.concat();
         if hands_over {
-            let homes = eligible(Purpose::Home, group.need(), gossip);
+            let homes = nodes::homes(group.need(), gossip);
             to.sort_by_key(|node| !homes.contains(node));
         }
         // A holder that is briefly unreachable is not replaced before its copy is old.
@@ -109,7 +109,7 @@ impl Volumes {
 
     /// Why a group has no current copies, if that is known.
     pub(crate) fn copy_problem(&self, group: &Group, gossip: &Gossip) -> Option<String> {
-        let has_target = !eligible(Purpose::Copy, group.need(), gossip).is_empty();
+        let has_target = !nodes::holders(group.need(), gossip).is_empty();
         let none = "no other node is reachable, accepts tasks and meets the job's constraints";
         let error = self.members(group).find_map(|v| v.error.clone());
         (!has_target).then(|| none.to_owned()).or(error)
@@ -217,7 +217,7 @@ impl Manager<'_> {
             return refused(&reason);
         }
         let any = Demand::new(Resources::default()).need();
-        if !eligible(Purpose::Copy, any, self.gossip).contains(&to) {
+        if !nodes::holders(any, self.gossip).contains(&to) {
             return refused(
                 "the destination is unreachable, is draining, cannot write to its disk or runs an older version",
             );
