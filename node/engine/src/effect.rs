@@ -297,9 +297,7 @@ pub enum CommandError {
     #[error("the job was not accepted because it could not be written to disk: {0}")]
     Storage(String),
     /// Too few of the job's owners are reachable for an update.
-    #[error(
-        "cannot update job {0}: too few of its owners are reachable; its tasks keep running, retry when more nodes are back"
-    )]
+    #[error("cannot update job {0}: too few of its owners are reachable; its tasks keep running")]
     Apart(JobId),
     /// A task uses the volume.
     #[error("volume {volume} is in use by task {task}")]

@@ -166,7 +166,7 @@ pub struct Job {
     /// Nodes that moved its tasks off to meet a slowdown limit, and until when they are avoided.
     pub(crate) moved_off: BTreeMap<NodeId, Time>,
     /// Whether hosts are probed directly, because one refused its tasks for a slowdown limit, which scouts do not know,
-    /// or because its replicas are rebalanced.
+    /// after repeated refusals, or because its replicas are rebalanced.
     pub(crate) asks_hosts: bool,
     /// Whether a host refused its tasks because another job must run apart from it.
     pub(crate) is_repelled: bool,

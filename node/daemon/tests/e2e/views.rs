@@ -105,7 +105,7 @@ async fn why_explains_a_placed_and_a_pending_task() {
         let page = world.cli(1, &["why", &waiting]).await.ok();
         let matches =
             page.contains("pending") && page.contains("waits for") && page.contains(&host);
-        if matches && page.contains("CPU") {
+        if matches && page.contains("CPU") && page.contains("is not met") {
             Ok(())
         } else {
             Err(page)

@@ -32,11 +32,16 @@ pub fn why(engine: &Engine, id: TaskId, dates: Dates) -> Option<WhyView> {
         .filter(|_| pending)
         .or(task.search.as_deref());
     let offers = search.map_or(&[][..], SearchLog::offers);
-    let candidates = with_refusals(
+    let mut candidates = with_refusals(
         decision.map_or(&[], |decision| &decision.candidates),
         search.map_or(&[], SearchLog::refusals),
         task.node.filter(|_| !pending),
     );
+    for (node, reason) in waiting.into_iter().flat_map(|_| engine.exclusions(job)) {
+        if candidates.iter().all(|it| it.node != node) {
+            candidates.push(unranked(node, Verdict::RuledOut(reason.to_string())));
+        }
+    }
     Some(WhyView {
         task: id.to_string(),
         state: state(presence::state(

@@ -1,11 +1,18 @@
 //! Read access to replicas that are being moved or replaced.
 
-use starling_wire::{JobId, TaskId};
+use starling_placement::select::Exclusion;
+use starling_wire::{JobId, NodeId, TaskId};
 
 use super::Engine;
-use crate::job::Task;
+use crate::job::{Job, Task};
 
 impl Engine {
+    /// Some of the nodes that cannot take a job's tasks now, with the reasons.
+    #[doc(hidden)]
+    pub fn exclusions(&self, job: &Job) -> Vec<(NodeId, Exclusion)> {
+        self.owner.exclusions(job, &self.gossip)
+    }
+
     /// Whether a later version is replacing the job, or has replaced it.
     pub fn is_replaced(&self, job: JobId) -> bool {
         self.owner.is_replaced(job)

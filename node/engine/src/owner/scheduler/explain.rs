@@ -16,11 +16,11 @@ pub(super) const MAX_RULED_OUT: usize = 16;
 /// Describes the node that a task waits for when no known node is eligible.
 pub(super) const fn describe_node(spec: &JobSpec) -> &'static str {
     if spec.vm.is_some() {
-        "a node that can run virtual machines, meets the constraints and accepts tasks"
+        "a node that can run virtual machines, is large enough, meets the constraints and accepts tasks"
     } else if spec.container.is_some() {
-        "a node that can run containers, meets the constraints and accepts tasks"
+        "a node that can run containers, is large enough, meets the constraints and accepts tasks"
     } else {
-        "a node that meets the constraints and accepts tasks"
+        "a node that is large enough, meets the constraints and accepts tasks"
     }
 }
 

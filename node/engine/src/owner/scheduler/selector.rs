@@ -8,6 +8,7 @@ use starling_placement::select::{Exclusion, Purpose, Selection, Standing, select
 use starling_placement::{MeasuredFit, Miss, Need};
 use starling_wire::{NodeId, Time};
 
+use super::explain::MAX_RULED_OUT;
 use super::platforms::PlatformDelays;
 use super::sites::Sites;
 use super::volumes::Binding;
@@ -57,6 +58,37 @@ impl Placer<'_> {
 }
 
 impl Owner {
+    /// A selector that disregards the job's volumes and queued tasks.
+    fn plain_selector<'a>(
+        &'a self,
+        job: &'a Job,
+        purpose: Purpose,
+        need: Need<'a>,
+        gossip: &'a Gossip,
+    ) -> Selector<'a> {
+        Selector {
+            job,
+            scheduler: &self.scheduler,
+            jobs: &self.jobs,
+            gossip,
+            now: gossip.now(),
+            purpose,
+            need,
+            binding: Binding::None,
+            delays: None,
+            with_data: Vec::new(),
+        }
+    }
+
+    /// Some of the nodes that the filters exclude for a job. Scouts and gangs record none in their decisions.
+    pub(crate) fn exclusions(&self, job: &Job, gossip: &Gossip) -> Vec<(NodeId, Exclusion)> {
+        let selector = self.plain_selector(job, Purpose::Place, need_of(&job.spec), gossip);
+        let nodes = gossip.members().filter_map(as_candidate(gossip));
+        let mut excluded = selector.select(nodes, None, &BTreeSet::new()).excluded;
+        excluded.truncate(MAX_RULED_OUT);
+        excluded
+    }
+
     /// The nodes among `nodes` to which a running task with this need may move, in tiers. The caller keeps the spread.
     pub(in crate::owner) fn move_targets<'a>(
         &self,
@@ -65,18 +97,7 @@ impl Owner {
         nodes: impl Iterator<Item = CachedNode<'a, NodeId>>,
         gossip: &Gossip,
     ) -> Vec<Vec<CachedNode<'a, NodeId>>> {
-        let selector = Selector {
-            job,
-            scheduler: &self.scheduler,
-            jobs: &self.jobs,
-            gossip,
-            now: gossip.now(),
-            purpose: Purpose::Move,
-            need,
-            binding: Binding::None,
-            delays: None,
-            with_data: Vec::new(),
-        };
+        let selector = self.plain_selector(job, Purpose::Move, need, gossip);
         // Staying is better than a node that the job avoids.
         let nodes = nodes.filter(|node| selector.restrictions(node).avoidance().is_none());
         selector

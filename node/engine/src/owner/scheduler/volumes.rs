@@ -165,10 +165,26 @@ impl Placer<'_> {
                     Some((MemberState::Left, _)) => {
                         format!("{name}, which has its volume {volume} and has left the cluster")
                     }
-                    Some((_, since)) => format!(
-                        "{name}, which has its volume {volume} and is unreachable for {}",
-                        crate::text::duration(ctx.now.since(since))
-                    ),
+                    Some((_, since)) => {
+                        let absence = ctx.now.since(since);
+                        let lost_after = spec
+                            .volume_copies
+                            .values()
+                            .filter_map(|it| it.lost_after_ms)
+                            .max();
+                        let note = match lost_after
+                            .is_some_and(|ms| absence.as_millis() > ms.into())
+                        {
+                            true => {
+                                "; a failover needs a majority of the nodes, a reachable copy, and a node that can run the job and accepts tasks"
+                            }
+                            false => "",
+                        };
+                        let absence = crate::text::duration(absence);
+                        format!(
+                            "{name}, which has its volume {volume} and is unreachable for {absence}{note}"
+                        )
+                    }
                     None => format!("{name}, which has its volume {volume} and is unreachable"),
                 }
             }
