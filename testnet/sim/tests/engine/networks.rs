@@ -229,3 +229,27 @@ fn the_neighbours_of_a_metered_node_are_still_found_dead_within_seconds() {
         assert!(expected.contains(&seconds), "n{lost} after {seconds} s");
     }
 }
+
+#[test]
+fn a_large_cluster_stops_measuring_a_far_link_when_its_task_has_finished() {
+    let pings = |millis| {
+        let mut options = Options::new(16);
+        options.config.gossip.link_limit = 12;
+        options.config.gossip.ring_links = 4;
+        let mut world = World::new(1, options);
+        world.network.latency = Latency::Fixed(Duration::from_millis(millis));
+        world.run_for(60 * SECOND);
+        let sent = |world: &World| -> u64 {
+            let engines = world.nodes().into_iter().filter_map(|it| world.engine(it));
+            engines.map(|it| it.gossip().counters().messages_sent).sum()
+        };
+        let before = sent(&world);
+        for node in world.nodes() {
+            world.submit(node, batch(4)).unwrap();
+        }
+        world.run_for(60 * SECOND);
+        sent(&world) - before
+    };
+    let (near, far) = (pings(1), pings(10));
+    assert!(far < near * 5 / 4, "{far} messages, but {near} on a LAN");
+}
