@@ -63,8 +63,14 @@ impl World {
         // An owner may crash before it announces the end, and the record of a finished job expires.
         let engines = || self.machines.iter().filter_map(|m| m.engine.as_ref());
         accepted.jobs.retain(|id, _| {
-            let mut ends = engines().filter_map(|engine| engine.job(*id)?.finished);
-            !ends.any(|end| self.now.since(end) > Duration::from_secs(60))
+            let end = engines()
+                .filter_map(|engine| engine.job(*id)?.finished)
+                .min();
+            // Its owners may be down until it has expired.
+            let first = end.map(|end| *accepted.finished.entry(*id).or_insert(end));
+            let first = first.or_else(|| accepted.finished.get(id).copied());
+            end.is_none_or(|end| self.now.since(end) <= Duration::from_secs(60))
+                && first.is_none_or(|end| self.now.since(end) < self.config.retention)
         });
         let held = |job: &JobId| {
             self.machines

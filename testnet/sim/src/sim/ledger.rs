@@ -42,6 +42,8 @@ pub(super) struct AcceptedJobs {
     is_disabled: bool,
     /// Time of the last check that the jobs are on disk.
     pub(super) checked_at: Time,
+    /// When an owner first showed each of the jobs as finished.
+    pub(super) finished: BTreeMap<JobId, Time>,
     /// Times at which daemons were killed.
     pub(super) killed: Vec<(Time, NodeId)>,
     /// Times of disk writes that were not confirmed to the node's daemon.

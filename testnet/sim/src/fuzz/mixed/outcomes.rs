@@ -12,6 +12,7 @@ use super::client::Submitted;
 use super::hosts::suits;
 use super::job::FLAKY;
 use super::run::{Run, Verdict};
+use crate::sim::Machine;
 
 /// Maximum time between two runs of a schedule that is due every minute.
 const RUN_INTERVAL: Duration = Duration::from_secs(65);
@@ -37,8 +38,10 @@ impl Run<'_> {
         };
         let is_stored = |id: &JobId| self.world.live().any(|machine| machine.stores(*id));
         let is_lost = self.may_be_lost(job) && !job.ids.iter().all(|(id, _)| is_stored(id));
-        let lacks_quorum =
-            job.ids.len() > 1 && self.destroyed.len() > 1 && self.world.live().count() == 1;
+        let can_own = |it: &&Machine| it.fixed.protocol >= 8 || !job.spec.sharing.is_specified();
+        let lacks_quorum = job.ids.len() > 1
+            && self.destroyed.len() > 1
+            && self.world.live().filter(can_own).count() == 1;
         for (_, verdict) in &mut verdicts {
             match verdict {
                 Verdict::Violated(_) if is_lost => {
