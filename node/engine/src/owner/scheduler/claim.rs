@@ -24,11 +24,18 @@ use crate::saved;
 /// Delay after a refused claim. An immediate retry would use the same stale load.
 pub(in crate::owner) const REFUSAL_DELAY: Duration = Duration::from_millis(5);
 
-/// The delay doubles after this many refusals in a row. Races between owners cause fewer.
+/// The delay doubles after this many refusals in a row for each unplaced task. Races between owners cause fewer.
 const REFUSALS_PER_DOUBLING: u32 = 8;
+/// Maximum number of tasks whose refusals are assumed to come from one race.
+const MAX_RACING: u32 = 16;
+
+fn doublings(job: &Job) -> u32 {
+    let racing = (job.counts.pending + job.counts.starting).clamp(1, MAX_RACING);
+    job.refusals / (REFUSALS_PER_DOUBLING * racing)
+}
 
 fn refusal_delay(job: &Job) -> Duration {
-    Backoff::new(REFUSAL_DELAY, Duration::from_secs(1)).nth(job.refusals / REFUSALS_PER_DOUBLING)
+    Backoff::new(REFUSAL_DELAY, Duration::from_secs(1)).nth(doublings(job))
 }
 
 /// A host's answer to a claim.
@@ -276,8 +283,8 @@ impl Owner {
             };
             pause = refusal_delay(job);
             // A host at which projects compete serves only its waitlist, which a job joins after a probe.
-            job.asks_hosts |= job.refusals >= REFUSALS_PER_DOUBLING
-                || refused.iter().any(|(.., why)| *why == Refusal::Slowed);
+            job.asks_hosts |=
+                doublings(job) > 0 || refused.iter().any(|(.., why)| *why == Refusal::Slowed);
             job.is_repelled |= refused.iter().any(|(.., why)| *why == Refusal::Constraint);
         }
         let mut rejected = Vec::new();
