@@ -222,7 +222,9 @@ impl<P: Protocol> Cluster<P> {
     pub fn lose_files(&mut self, node: NodeId) {
         self.crash(node, false);
         self.note("lose the files of", node);
-        std::fs::remove_dir_all(self.dir.path().join(node.to_string())).unwrap();
+        // The thread of the audit log may still write, which would make a removal fail.
+        let dir = self.dir.path().join(node.to_string());
+        std::fs::rename(&dir, dir.with_extension(self.log.len().to_string())).unwrap();
     }
 
     fn heal(&mut self) {

@@ -7,7 +7,7 @@ use starling_net::CallReply;
 use starling_peer::PeerRequest;
 use starling_peer::reply::respond_with_stream;
 use starling_schedules::{Access, Cluster, Node, Protocol, service};
-use starling_wire::{JobSpec, NodeId};
+use starling_wire::{Epoch, JobSpec, NodeId, TaskId};
 
 use crate::{Directory, Endpoints};
 
@@ -36,6 +36,21 @@ fn web(count: u32) -> JobSpec {
     spec
 }
 
+/// Whether an owner has taken a task out of service, and cannot reach its host to stop it.
+fn is_being_stopped(cluster: &Cluster<Directory>, (host, key): &(NodeId, (TaskId, Epoch))) -> bool {
+    let mut owners = cluster
+        .daemons()
+        .filter(|(owner, _)| !cluster.reaches(*owner, *host));
+    owners.any(|(owner, _)| {
+        cluster
+            .world
+            .engine(owner)
+            .unwrap()
+            .leaving()
+            .any(|it| it == *key)
+    })
+}
+
 /// Compares each directory with the processes of the machines. The tasks of `optional` may be missing.
 fn difference(cluster: &Cluster<Directory>, optional: impl Fn(NodeId) -> bool) -> Option<String> {
     cluster.daemons().find_map(|(node, directory)| {
@@ -51,7 +66,7 @@ fn difference(cluster: &Cluster<Directory>, optional: impl Fn(NodeId) -> bool) -
             tasks.map(|(task, it)| (machine.node, (*task, it.epoch)))
         });
         let running: BTreeSet<_> = running
-            .filter(|it| listed.contains(it) || !optional(it.0))
+            .filter(|it| listed.contains(it) || !(optional(it.0) || is_being_stopped(cluster, it)))
             .collect();
         (listed != running).then(|| format!("{node:?} lists {listed:?}, but {running:?} run"))
     })
