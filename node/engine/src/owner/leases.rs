@@ -1,6 +1,6 @@
 //! Leases that this node grants for tasks that may run at most once at a time.
 
-mod grants;
+pub(super) mod grants;
 
 use std::collections::BTreeMap;
 

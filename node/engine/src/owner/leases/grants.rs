@@ -31,6 +31,18 @@ fn span(lease: Duration) -> Duration {
     lease + lease / DRIFT
 }
 
+/// Whether a job's tasks could get leases now, which needs a reachable majority of its owners.
+fn could_lease(job: &Job, ctx: &Ctx<'_>) -> bool {
+    let owners = job.owners.iter();
+    let there = owners.filter(|owner| **owner == ctx.me || ctx.is_alive(owner));
+    job.spec.partition == Partition::Keep || there.count() > job.owners.len() / 2
+}
+
+/// Whether a host could start a job's tasks, and would not just reserve capacity for them.
+pub(in crate::owner) fn could_start(job: &Job, ctx: &Ctx<'_>) -> bool {
+    could_lease(job, ctx) && ctx.proofs.is_authorized(job.id, ctx.gossip)
+}
+
 impl Owner {
     /// Restores stored grants. The times of their last renewals are unknown, so each counts from now.
     pub(crate) fn restore_grants(&mut self, rows: BTreeMap<TaskId, GrantRow>, ctx: &mut Ctx<'_>) {
@@ -108,8 +120,7 @@ impl Owner {
     fn end_lease_wait(&mut self, id: TaskId, epoch: Epoch, ctx: &Ctx<'_>) {
         let has_ended = self.jobs.get(&id.job).is_some_and(|job| {
             let task = job.task(id.index);
-            task.is_some_and(|task| task.leasing && task.epoch == epoch)
-                && self.could_lease(job, ctx)
+            task.is_some_and(|task| task.leasing && task.epoch == epoch) && could_lease(job, ctx)
         });
         if has_ended
             && let Some(job) = self.jobs.get_mut(&id.job)
@@ -117,13 +128,6 @@ impl Owner {
         {
             task.await_lease(false);
         }
-    }
-
-    /// Whether a job's tasks could get leases now, which needs a reachable majority of its owners.
-    pub(in crate::owner) fn could_lease(&self, job: &Job, ctx: &Ctx<'_>) -> bool {
-        let owners = job.owners.iter();
-        let there = owners.filter(|owner| **owner == ctx.me || ctx.is_alive(owner));
-        job.spec.partition == Partition::Keep || there.count() > job.owners.len() / 2
     }
 
     /// Postpones a job that lacks a majority of its owners or a valid signature, and records the reason.

@@ -14,6 +14,7 @@ use super::Placer;
 use crate::context::Ctx;
 use crate::job::{Job, QueueKey, TaskState};
 use crate::ledger::MAX_REQUESTS;
+use crate::owner::leases::grants::could_start;
 use crate::owner::timers::Timer;
 use crate::replicas::is_service;
 use crate::text;
@@ -99,8 +100,11 @@ impl Placer<'_> {
         })
     }
 
-    /// How many more tasks of a job its project's quota allows now.
+    /// How many more tasks of a job its project's quota allows now. 0 if they could not start.
     pub(super) fn allowed(&self, job: &Job, ctx: &Ctx<'_>) -> u32 {
+        if !could_start(job, ctx) {
+            return 0;
+        }
         let (project, priority) = (&job.spec.project, job.spec.priority());
         let Some(quota) = ctx
             .projects

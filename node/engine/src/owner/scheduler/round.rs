@@ -26,6 +26,7 @@ use crate::invariant::{invariant, violated};
 use crate::job::{Job, QueueKey, SearchLog, bounded_reason};
 use crate::owner::Owner;
 use crate::owner::jobs::Jobs;
+use crate::owner::leases::grants::could_start;
 use crate::owner::timers::Timer;
 use crate::owner::zones::Spread;
 use crate::owner::zones::is_spread;
@@ -603,7 +604,7 @@ impl Owner {
             "cannot start a round for {}: not the acting owner",
             key.job
         );
-        if !self.could_lease(job, ctx) || !ctx.proofs.is_authorized(job.id, ctx.gossip) {
+        if !could_start(job, ctx) {
             return self.block_on_owners(key, ctx);
         }
         let Some(entry) = self.scheduler.queue.get(&key) else {
