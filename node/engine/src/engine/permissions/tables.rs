@@ -1,11 +1,13 @@
-//! The rules for entries of the volume and project tables. A worker sets only entries that concern itself, and relays none.
+//! The rules for entries of the volume and project tables. A worker sets only entries that concern itself or its jobs.
 
 use std::time::Duration;
 
+use starling_gossip::MemberState;
 use starling_wire::sharing::ProjectEntry;
 use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
 
 use super::Screen;
+use crate::job::Job;
 use crate::projects::has_live_admin;
 use crate::proofs::chain::names;
 use crate::proofs::facts::hash_of;
@@ -19,19 +21,31 @@ impl Screen<'_> {
         home.is_some_and(|home| home.node == Some(self.from))
     }
 
+    /// Whether the sender is a volume's home, or stands in for an absent one as the owner of a job that uses the volume.
+    /// Every admin may have missed the entries, and such an owner could make itself the home anyway.
+    fn speaks_for(&self, volume: &str) -> bool {
+        let home = self.volumes.confirmed(volume).and_then(|home| home.node);
+        let state = home.and_then(|node| self.gossip.state(&node));
+        let is_user = |job: &Job| {
+            job.owners.contains(&self.from) && job.spec.kept_volumes().any(|name| name == volume)
+        };
+        home == Some(self.from)
+            || (!state.is_some_and(MemberState::is_live) && self.owner.jobs().values().any(is_user))
+    }
+
     /// A home may name its successor. A worker may name itself if it has a copy, or owns or hosts a job with the volume.
     pub(super) fn may_set_home(&mut self, home: &VolumeHome) -> bool {
         let (from, hash) = (self.from, hash_of(&home.volume));
         let has_copy = self.volumes.has_copy(&home.volume, from);
         let uses = self.presented.values();
         let mut uses = uses.filter(|it| it.facts.volumes.contains(&hash) && names(it, &from));
-        self.is_home(&home.volume)
+        self.speaks_for(&home.volume)
             || (home.node == Some(from) && (has_copy || uses.any(|proof| self.is_valid(proof))))
     }
 
     /// The home publishes copies. A holder may withdraw its own.
     pub(super) fn may_publish(&self, copy: &VolumeCopy) -> bool {
-        self.is_home(&copy.volume) || (copy.node == self.from && copy.parts.is_empty())
+        self.speaks_for(&copy.volume) || (copy.node == self.from && copy.parts.is_empty())
     }
 
     /// The owner of a job may replace its project's ledger, unless that is a live admin. Settings are never taken.
