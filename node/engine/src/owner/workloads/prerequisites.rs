@@ -296,8 +296,7 @@ impl Owner {
         if newest.spec.sizing.sleep_after_ms.is_some() {
             ctx.send(ctx.me, SizingMessage::Wake(newest.id).into());
         }
-        let has_no_node = newest.spec.sharing.each_node && newest.wanted() == 0;
-        if newest.is_asleep() || newest.is_scaled_to_zero() || has_no_node {
+        if newest.wanted() == 0 && !newest.spec.batch.offers {
             return Some(false);
         }
         let of_all = |holds: fn(&Task) -> bool| {
