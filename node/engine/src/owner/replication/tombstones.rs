@@ -88,12 +88,12 @@ impl Owner {
         true
     }
 
-    /// Closes a job for which another owner has a tombstone. Its end was announced while this node was unreachable.
-    pub(super) fn finished_elsewhere(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
+    /// Closes a job for which another owner has a tombstone, and halts its tasks.
+    pub(in crate::owner) fn finished_elsewhere(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
-        tracing::info!(job = %id, "job finished on other owners while this node was unreachable");
+        tracing::debug!(job = %id, "another owner has closed the job");
         let mut halts = Vec::new();
         for (index, task) in (0..).zip(&job.tasks) {
             if matches!(task.state, TaskState::Starting | TaskState::Running)

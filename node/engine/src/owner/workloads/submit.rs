@@ -162,11 +162,16 @@ impl Owner {
         self.close(id, ctx);
     }
 
-    /// The acting owner withdraws these jobs, so their replicas are deleted.
+    /// The acting owner withdraws these jobs, so their replicas are deleted. A submit that has failed is withdrawn even if
+    /// another owner has taken the job over meanwhile.
     pub(in crate::owner) fn on_disown(&mut self, from: NodeId, jobs: &[JobId], ctx: &mut Ctx<'_>) {
         for id in jobs.iter().take(MAX_REPLICAS_PER_MESSAGE) {
-            if self.jobs.get(id).is_some_and(|job| job.actor == from) && from != ctx.me {
-                self.close(*id, ctx);
+            let may_withdraw = |job: &Job| {
+                job.actor == from
+                    || (job.taker == from && job.generation == 0 && !job.state.is_over())
+            };
+            if self.jobs.get(id).is_some_and(may_withdraw) && from != ctx.me {
+                self.finished_elsewhere(*id, ctx);
             }
         }
     }
