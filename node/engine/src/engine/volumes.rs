@@ -3,8 +3,6 @@
 use std::collections::btree_map::Values;
 use std::time::Duration;
 
-use starling_gossip::{Member, MemberState};
-use starling_placement::select::Purpose;
 use starling_wire::jobs::JobMessage;
 use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
 use starling_wire::{JobId, JobSpec, NodeId, Time, VolumeCopy, VolumeHome};
@@ -12,13 +10,10 @@ use starling_wire::{JobId, JobSpec, NodeId, Time, VolumeCopy, VolumeHome};
 use super::Engine;
 use super::tables::Kind;
 use crate::context::{Ctx, context};
-use crate::demand::least_need_of;
 use crate::effect::Effects;
 use crate::job::Job;
 use crate::owner::Owner;
-use crate::versions::knows_v7;
 use crate::volumes::manager::{Manager, OwnedJobs};
-use crate::volumes::nodes;
 
 /// The state of a volume on its home.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -114,29 +109,8 @@ impl Engine {
     /// The best node to promote a volume's newest reachable copy for a job, if one could run it.
     #[doc(hidden)]
     pub fn next_home(&self, volume: &str, spec: &JobSpec) -> Option<NodeId> {
-        let gossip = &self.gossip;
-        let is_live = |node: &NodeId| gossip.state(node).is_some_and(MemberState::is_live);
-        let holder = self
-            .volumes
-            .copies
-            .newest(self.volumes.get(volume)?, is_live)?
-            .node;
-        // Other nodes accept a worker as the home only if it has the copy.
-        let can_take = |it: &Member<'_>| {
-            it.node == holder
-                || (is_live(&it.node)
-                    && gossip.roster().is_admin(&it.node)
-                    && it.fixed.is_some_and(knows_v7))
-        };
-        let members = gossip.members().filter(can_take);
-        let tiers = nodes::tiers(
-            Purpose::Home,
-            least_need_of(spec),
-            members,
-            |node| *node == holder,
-            gossip,
-        );
-        tiers.first()?.first().copied()
+        let lost = [self.volumes.get(volume)?];
+        self.volumes.successor(spec, &[], &lost, &self.gossip)
     }
 
     /// Whether a volume of this node has writes that are in no copy, and another node could take one. A node that

@@ -1,12 +1,16 @@
-//! Collects the knowledge of each node by which [`select`] chooses the holders of copies and the next home of a volume.
+//! Chooses the holders of copies and the next home of a volume through [`select`].
+
+use std::collections::BTreeMap;
 
 use starling_gossip::{Gossip, Member, MemberState, is_metered};
 use starling_placement::select::{Exclusion, Purpose, Standing, select};
 use starling_placement::{MeasuredFit, Need, site};
-use starling_wire::NodeId;
+use starling_wire::{JobSpec, NodeId, Time, VolumeHome};
 
+use super::Volumes;
 use crate::context::as_cached_node;
-use crate::versions::knows_v4;
+use crate::demand::least_need_of;
+use crate::versions::{knows_v4, knows_v7};
 
 /// The eligible nodes among `members`, in tiers.
 pub(crate) fn tiers<'a>(
@@ -66,4 +70,60 @@ pub(crate) fn holders(need: Need<'_>, gossip: &Gossip) -> Vec<NodeId> {
 pub(crate) fn homes(need: Need<'_>, gossip: &Gossip) -> Vec<NodeId> {
     let tiers = tiers(Purpose::Home, need, peers(gossip), |_| true, gossip);
     tiers.into_iter().next().unwrap_or_default()
+}
+
+pub(super) fn is_v7(node: &NodeId, gossip: &Gossip) -> bool {
+    let fixed = gossip.member(node).and_then(|member| member.fixed);
+    fixed.is_some_and(knows_v7)
+}
+
+impl Volumes {
+    /// The one node that is to take all lost volumes of a job. None if one of them has no reachable copy, or if no
+    /// node could run the job.
+    pub(crate) fn successor(
+        &self,
+        spec: &JobSpec,
+        owners: &[NodeId],
+        lost: &[&VolumeHome],
+        gossip: &Gossip,
+    ) -> Option<NodeId> {
+        let is_live = |node: &NodeId| gossip.state(node).is_some_and(MemberState::is_live);
+        let mut holders: BTreeMap<NodeId, (usize, Time)> = BTreeMap::new();
+        for home in lost {
+            self.copies.newest(home, is_live)?;
+            let copies = self.copies_of(&home.volume);
+            for copy in copies.filter(|copy| is_live(&copy.node)) {
+                let (count, taken) = holders.entry(copy.node).or_insert((0, copy.taken));
+                (*count, *taken) = (*count + 1, copy.taken.min(*taken));
+            }
+        }
+        // Since version 7 a node fetches the copies that it lacks.
+        let can_take = |node: &NodeId| {
+            let has_all = holders.get(node).is_some_and(|(n, _)| *n == lost.len());
+            is_live(node) && (has_all || is_v7(node, gossip))
+        };
+        // If some volumes of the job are promoted already, the others follow them.
+        let mut homes = spec.binding_volumes().filter_map(|n| self.home(n));
+        // Other nodes accept a worker as the home only if it has a copy or owns the job.
+        let has_copy = |node: &NodeId| holders.contains_key(node);
+        let is_entitled = |node: &NodeId| {
+            has_copy(node) || gossip.roster().is_admin(node) || owners.contains(node)
+        };
+        let members = gossip
+            .members()
+            .filter(|it| can_take(&it.node) && is_entitled(&it.node));
+        let tiers = tiers(
+            Purpose::Home,
+            least_need_of(spec),
+            members,
+            has_copy,
+            gossip,
+        );
+        let best = tiers
+            .into_iter()
+            .take(1)
+            .flatten()
+            .max_by_key(|node| (holders.get(node), *node));
+        homes.find(can_take).or(best)
+    }
 }

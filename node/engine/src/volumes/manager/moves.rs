@@ -1,20 +1,15 @@
 //! When a group of volumes changes its home: the owner of a job declares the home lost, or the home hands it over.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::MemberState;
-use starling_placement::select::Purpose;
 use starling_wire::jobs::JobMessage;
-use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
+use starling_wire::{NodeId, Time, VolumeCopy};
 
 use super::copies::not_copied;
 use super::{Manager, RETRY_DELAY};
-use crate::demand::least_need_of;
 use crate::effect::{CommandError, EventKind, Reply};
-use crate::job::Job;
 use crate::saved::volumes as rows;
-use crate::versions::knows_v7;
 use crate::volumes::copies::Handover;
 use crate::volumes::groups::Group;
 use crate::volumes::nodes;
@@ -73,7 +68,9 @@ impl Manager<'_> {
             if is_due
                 && !lost.is_empty()
                 && 2 * seen >= job.owners.len()
-                && let Some(node) = self.successor(job, &lost)
+                && let Some(node) = self
+                    .volumes
+                    .successor(&job.spec, &job.owners, &lost, gossip)
             {
                 requests.extend(lost.iter().map(|h| (node, h.volume.clone(), h.term)));
             }
@@ -83,56 +80,6 @@ impl Manager<'_> {
             let (_, _, mut ctx) = self.split();
             ctx.send(node, JobMessage::TakeVolume { volume, term });
         }
-    }
-
-    /// The one node that is to take all lost volumes of a job. None if one of them has no reachable copy, or if no
-    /// node could run the job.
-    fn successor(&self, job: &Job, lost: &[&VolumeHome]) -> Option<NodeId> {
-        let (spec, gossip) = (&job.spec, self.gossip);
-        let mut holders: BTreeMap<NodeId, (usize, Time)> = BTreeMap::new();
-        for home in lost {
-            self.volumes
-                .copies
-                .newest(home, |node| self.ctx.is_alive(node))?;
-            let copies = self.volumes.copies_of(&home.volume);
-            for copy in copies.filter(|copy| self.ctx.is_alive(&copy.node)) {
-                let (count, taken) = holders.entry(copy.node).or_insert((0, copy.taken));
-                (*count, *taken) = (*count + 1, copy.taken.min(*taken));
-            }
-        }
-        // Since version 7 a node fetches the copies that it lacks.
-        let can_take = |node: &NodeId| {
-            let has_all = holders.get(node).is_some_and(|(n, _)| *n == lost.len());
-            self.ctx.is_alive(node) && (has_all || self.is_v7(node))
-        };
-        // If some volumes of the job are promoted already, the others follow them.
-        let mut homes = spec.binding_volumes().filter_map(|n| self.volumes.home(n));
-        // Other nodes accept a worker as the home only if it has a copy or owns the job.
-        let has_copy = |node: &NodeId| holders.contains_key(node);
-        let is_entitled = |node: &NodeId| {
-            has_copy(node) || gossip.roster().is_admin(node) || job.owners.contains(node)
-        };
-        let members = gossip
-            .members()
-            .filter(|it| can_take(&it.node) && is_entitled(&it.node));
-        let tiers = nodes::tiers(
-            Purpose::Home,
-            least_need_of(spec),
-            members,
-            has_copy,
-            gossip,
-        );
-        let best = tiers
-            .into_iter()
-            .take(1)
-            .flatten()
-            .max_by_key(|node| (holders.get(node), *node));
-        homes.find(can_take).or(best)
-    }
-
-    fn is_v7(&self, node: &NodeId) -> bool {
-        let fixed = self.gossip.member(node).and_then(|member| member.fixed);
-        fixed.is_some_and(knows_v7)
     }
 
     /// This node begins or ends draining. Its volumes are copied at once, and move if the drain has a deadline.
@@ -221,7 +168,7 @@ impl Manager<'_> {
             self.volumes
                 .reserve(copy.volume.clone(), self.now, RESERVATION_TIMEOUT);
         }
-        let is_v7 = self.is_v7(&to);
+        let is_v7 = nodes::is_v7(&to, self.gossip);
         let (_, _, mut ctx) = self.split();
         if is_v7 {
             return ctx.send(to, JobMessage::GiveVolumes(copies));
