@@ -175,11 +175,14 @@ impl Cluster {
         self.ask_recent(node, call::Promote { volume, older }).await
     }
 
-    /// The best home for the job that uses a volume. Only its owners know that job.
+    /// The best home for the largest job that uses a volume, preferably with copies. Only its owners know that job.
     async fn next_home(&self, volume: &str) -> Result<Option<NodeId>, ApiError> {
         let jobs = self.take_snapshot().await?.jobs.into_iter();
-        let mut specs = jobs.filter_map(|job| starling_request::spec_from_request(job.spec).ok());
-        let Some(spec) = specs.find(|spec| spec.kept_volumes().any(|name| name == volume)) else {
+        let specs = jobs.filter_map(|job| starling_request::spec_from_request(job.spec).ok());
+        let users = specs.filter(|spec| spec.kept_volumes().any(|name| name == volume));
+        let largest =
+            users.max_by_key(|it| (!it.volume_copies.is_empty(), it.need.cpu, it.need.memory));
+        let Some(spec) = largest else {
             return Ok(None);
         };
         let volume = volume.to_owned();
