@@ -182,7 +182,7 @@ pub(crate) struct AggregateStore {
     classes: BTreeMap<String, Class>,
     due: BTreeSet<(Time, String)>,
     /// Whether views are samples, so that each has its own aggregators.
-    pub(super) has_many_rivals: bool,
+    pub(super) is_view_partial: bool,
 }
 
 impl AggregateStore {
@@ -249,7 +249,7 @@ impl AggregateStore {
             let last = table
                 .cell(&name, ALL)
                 .next()
-                .filter(|_| self.has_many_rivals);
+                .filter(|_| self.is_view_partial);
             let corrects = last.is_none_or(|it| date.since(measured_at(it)) >= CORRECTION_INTERVAL);
             if !is_news(&name, &totals, previous, table, date)
                 && !pairs::is_news(&cells, &table.pairs(&name, date), &previous_pairs, corrects)

@@ -154,10 +154,10 @@ fn a_restarted_aggregator_keeps_its_pair_cells_and_does_not_repeat_them() {
 
 #[test]
 fn one_of_many_aggregators_corrects_a_pair_only_after_an_interval() {
-    for (has_many_rivals, expected) in [(false, [1, 1, 0]), (true, [1, 0, 1])] {
+    for (is_view_partial, expected) in [(false, [1, 1, 0]), (true, [1, 0, 1])] {
         let mut table = Observations::new(Limits::of(100));
         let mut stores = [(); 2].map(|()| AggregateStore {
-            has_many_rivals,
+            is_view_partial,
             ..AggregateStore::default()
         });
         let published = [(0, 1.0, 0), (1, 2.0, 100), (1, 2.0, 400)].map(|(index, mean, now)| {

@@ -233,7 +233,7 @@ impl Gossip {
         {
             self.publish_observation(now, &seen, &[], out);
         }
-        self.aggregates.has_many_rivals = self.samples();
+        self.aggregates.is_view_partial = self.samples();
         while let Some((seen, pairs)) =
             self.aggregates
                 .next_observation(self.me, &self.table, now, date)
