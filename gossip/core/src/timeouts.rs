@@ -109,7 +109,8 @@ impl Gossip {
     }
 
     /// Starts to measure a link, unless that has begun.
-    pub(crate) fn measure(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
+    #[doc(hidden)]
+    pub fn measure(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
         if !self
             .links
             .round_trip(&node)
@@ -128,7 +129,7 @@ impl Gossip {
         let Some(link) = self.links.round_trip_mut(&node) else {
             return;
         };
-        if !is_needed {
+        if !is_needed && link.is_far() {
             return link.reset_samples();
         }
         let (seq, rumours) = (self.detect.seq, Vec::new());

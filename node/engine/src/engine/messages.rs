@@ -52,6 +52,12 @@ impl Engine {
         {
             self.gossip.observe_load(now, from, *load);
         }
+        if let JobMessage::Room { request, .. } = message
+            && self.owner.is_late_reply(*request)
+        {
+            // A large cluster measures only the links that it watches, so every probe of this one would time out.
+            self.with_gossip(now, fx, |g, out| g.measure(now, from, out));
+        }
         if let JobMessage::Places {
             request,
             items,

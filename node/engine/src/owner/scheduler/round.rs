@@ -579,6 +579,11 @@ fn free(need: &Need<'_>, view: &[CachedNode<'_, NodeId>]) -> f64 {
 }
 
 impl Owner {
+    /// Whether the round of a probe has ended. Offers have the request 0.
+    pub(crate) fn is_late_reply(&self, request: u64) -> bool {
+        request != 0 && !self.scheduler.rounds.contains_key(&request)
+    }
+
     /// Starts a round for each job that has ready tasks and no round in progress.
     pub(crate) fn place_all(&mut self, ctx: &mut Ctx<'_>) {
         self.admit_backlogs(ctx);
