@@ -426,8 +426,11 @@ impl Placer<'_> {
             .jobs
             .get(&key.job)
             .filter(|job| round.is_local || (job.may_conflict() && is_spread(job)));
+        // The only hosts that affinity allows may be in the last tier.
+        let asks_all = job.is_some_and(|job| job.spec.sharing.has_affinity());
         let entry = self.scheduler.queue.get(key).filter(|entry| {
-            job.is_some() && (!entry.waits() || entry.asked().len() < MAX_HOST_PROBES)
+            let may_ask = entry.asked().len() < MAX_HOST_PROBES || (asks_all && entry.searches());
+            job.is_some() && (!entry.waits() || may_ask)
         });
         entry.is_some_and(|entry| round.asked.iter().any(|node| !entry.asked().contains(node)))
     }
