@@ -66,6 +66,24 @@ impl Placer<'_> {
         }
     }
 
+    /// Takes tasks from the queue. Under a quota, returning replicas come first, because the allowance may be theirs.
+    pub(super) fn take_tasks(&mut self, key: &QueueKey, tasks: u32, ctx: &Ctx<'_>) -> Vec<u32> {
+        let (queue, mut taken) = (&mut self.scheduler.queue, Vec::new());
+        if let (Some(job), Some(entry)) = (self.jobs.get(&key.job), queue.get(key))
+            && is_service(&job.spec)
+            && ctx.projects.quota(&job.spec.project).is_some()
+        {
+            let all = (0..).zip(&job.tasks);
+            let returning = all.filter(|(index, task)| task.epoch != 0 && entry.contains(*index));
+            taken.extend(returning.map(|(index, _)| index).take(tasks as usize));
+        }
+        for index in &taken {
+            queue.remove(key, *index);
+        }
+        taken.extend(queue.take(key, tasks - count(taken.len())));
+        taken
+    }
+
     /// The part of a project's allowance that no placed task uses.
     fn unused(&self, project: &str, quota: &Amounts) -> Amounts {
         let account = self.scheduler.accounts.get(project);

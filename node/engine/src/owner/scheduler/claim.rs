@@ -82,24 +82,38 @@ impl Placer<'_> {
         source: ClaimSource<'_>,
         ctx: &mut Ctx<'_>,
     ) {
-        let queue = &mut self.scheduler.queue;
         let (indices, decision, mut load, epoch) = match source {
             ClaimSource::Round {
                 tasks,
                 decision,
                 load,
-            } => (queue.take(&key, tasks), Some(decision), Some(load), None),
-            ClaimSource::Offer { tasks, decision } => {
-                (queue.take(&key, tasks), Some(decision), None, None)
+            } => (
+                self.take_tasks(&key, tasks, ctx),
+                Some(decision),
+                Some(load),
+                None,
+            ),
+            ClaimSource::Offer { tasks, decision } => (
+                self.take_tasks(&key, tasks, ctx),
+                Some(decision),
+                None,
+                None,
+            ),
+            ClaimSource::Hold { decision } => {
+                (self.take_tasks(&key, 1, ctx), Some(decision), None, None)
             }
-            ClaimSource::Hold { decision } => (queue.take(&key, 1), Some(decision), None, None),
             ClaimSource::Gang {
                 tasks,
                 decision,
                 epoch,
-            } => (queue.take(&key, tasks), Some(decision), None, Some(epoch)),
+            } => (
+                self.take_tasks(&key, tasks, ctx),
+                Some(decision),
+                None,
+                Some(epoch),
+            ),
             ClaimSource::Retry { index } => {
-                queue.remove(&key, index);
+                self.scheduler.queue.remove(&key, index);
                 (vec![index], None, None, None)
             }
         };

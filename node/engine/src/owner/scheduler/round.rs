@@ -397,6 +397,11 @@ impl Placer<'_> {
             .map(|(answer, given)| (answer.node, *given, answer.load))
             .collect();
         for (node, tasks, load) in wins {
+            // A rescheduled task counts with its earlier size if that was greater, which leaves less for the others.
+            let tasks = tasks.min(self.claimable(key.job, ctx));
+            if tasks == 0 {
+                break;
+            }
             let decision = &decision;
             self.bind(
                 key,
