@@ -60,7 +60,8 @@ impl World {
         // A replica keeps its allowance when the quota is lowered, and an update may take that of one that is moved.
         let is_other_version =
             |(other, runs): (&TaskId, &Runs)| other.job != task.job && runs.spec.name == spec.name;
-        let is_growth = spec.sizing.count.is_some()
+        // Until the first fault, every replica of a fixed count has got its allowance within the quota.
+        let is_growth = (spec.sizing.count.is_some() || self.audit.last_fault.is_none())
             && !self.audit.lowered.contains(&spec.project)
             && !self
                 .machines
@@ -162,8 +163,8 @@ impl World {
         if self.quota_excuse(spec, *since).is_some() {
             return None;
         }
-        // A replica that is being moved counts once.
-        let tasks = self.machines.iter().flat_map(accounted);
+        // A replica that is being moved counts once. No node knows whether a task has outlived its daemon.
+        let tasks = self.live().flat_map(accounted);
         let tasks: BTreeMap<_, _> = tasks
             .filter(|(_, runs)| runs.spec.project == spec.project && is_guaranteed(&runs.spec))
             .collect();

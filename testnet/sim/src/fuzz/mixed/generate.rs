@@ -55,6 +55,15 @@ impl Generator {
         {
             self.push(feature.template);
         }
+        if self.enabled.iter().any(|it| it.name() == "quota") && self.rng.random_bool(0.7) {
+            // Only a quota that is in force before the first job binds all its tasks.
+            for project in 0..3 {
+                self.push(&format!(
+                    "quota N project={project} cpu=1500..8000 weight=500..4000"
+                ));
+            }
+            self.push("wait ms=10000..12000");
+        }
         let rounds = self.rng.random_range(6..28);
         // Some oracles judge only while there has been no fault.
         let calm = self.rng.random_range(1..rounds / 2);
