@@ -113,6 +113,14 @@ impl Engine {
                     .filter(|peer| state.rounds == 0 || is_free(peer))
                     .choose(&mut self.rng),
             );
+            let is_admin = |peer: &NodeId| gossip.roster().is_admin(peer);
+            if state.rounds == 0 && gossip.is_metered(&gossip.me()) && !peers.iter().any(is_admin) {
+                // A worker supplies only its own rows, and the next comparison is far off.
+                let admins = gossip
+                    .live()
+                    .filter(|it| is_admin(it) && gossip.is_linked(it));
+                peers.extend(admins.choose(&mut self.rng));
+            }
         }
         for (peer, protocol) in peers
             .iter()
