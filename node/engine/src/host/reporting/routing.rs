@@ -55,16 +55,17 @@ impl Host {
             let Some(entry) = self.jobs.get(&item.job) else {
                 continue;
             };
-            let believed = entry.owners.contains(&from) || item.owners.contains(&from);
+            let first = self.held.of_job(item.job).next();
+            let is_asked = first.is_some_and(|(_, held)| held.owner() == from);
+            // A redirect can lead to a former owner, which must be able to pass the host on.
+            let believed = is_asked || entry.owners.contains(&from) || item.owners.contains(&from);
             let follows = item.term >= entry.term && epoch::is_plausible(item.term, entry.term);
             if !believed || item.owners.len() > MAX_OWNERS {
                 continue;
             }
-            let first = self.held.of_job(item.job).next();
             if !follows {
                 // The owner of the later term may be gone for good. The owner that receives the reports instead then
                 // knows where they must go.
-                let is_asked = first.is_some_and(|(_, held)| held.owner() == from);
                 // If all owners of the later term are gone, only this one can learn of the tasks.
                 let is_abandoned = !entry.owners.iter().any(|owner| ctx.is_alive(owner));
                 if (is_abandoned || (is_asked && item.actor != from)) && ctx.is_alive(&item.actor) {
