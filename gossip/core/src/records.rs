@@ -9,6 +9,7 @@ use rand::RngExt;
 use serde_bytes::ByteBuf;
 use starling_types::codec::MAX_FRAME;
 use starling_types::gossip::{MAX_RECORDS, Rumour};
+use starling_types::ids::rendezvous;
 use starling_types::record::Aged;
 use starling_types::{Load, NodeId, OpenRecord, Time};
 
@@ -17,6 +18,8 @@ use crate::timers::Timer;
 use crate::view::{Entry, MemberState};
 use crate::{Gossip, Output};
 
+/// One node in this many keeps a dead member in a full view.
+const NODES_PER_KEEPER: usize = 8;
 /// Number of invalid records after which the rest of a message is ignored.
 const MAX_INVALID_PER_MESSAGE: usize = 4;
 /// Maximum number of peers whose invalid records are counted individually.
@@ -244,17 +247,26 @@ impl Gossip {
     /// Evicts one member from a full view: the one that has been gone longest, else one with a stale record, else a
     /// random one that is not needed.
     fn evict(&mut self, now: Time) -> bool {
+        let kept = self.kept_dead();
+        if let Some(node) = kept {
+            self.want(now, node, self.config.dial_longest);
+        }
         let stale = self.refresh() * 4;
         let old = self.view.oldest(8).iter();
         let old = old.filter(|dated| now.since(dated.produced) > stale);
         let mut old = old.map(|dated| self.view.node(dated));
-        let mut chosen = self.view.gone().find(|node| !self.is_pinned(node));
-        chosen = chosen.or_else(|| old.find(|node| self.is_spare(node)));
+        let mut chosen = self
+            .view
+            .gone()
+            .find(|node| !self.is_pinned(node) && Some(*node) != kept);
+        chosen = chosen.or_else(|| old.find(|node| self.is_spare(node) && Some(*node) != kept));
         if chosen.is_none() {
             // Identities are random, so those after a random one are random members.
             let start = NodeId(self.rng.random());
             let around = self.view.successors(&start).take(64);
-            chosen = around.into_iter().find(|node| self.is_spare(node));
+            chosen = around
+                .into_iter()
+                .find(|node| self.is_spare(node) && Some(*node) != kept);
         }
         let Some(node) = chosen else {
             return false;
@@ -262,6 +274,15 @@ impl Gossip {
         self.counters.evictions += 1;
         self.forget(&node);
         true
+    }
+
+    /// The dead member that this node does not evict. Otherwise the sides of a partition would forget each other, and
+    /// never dial again. Each keeper ranks the dead differently, so later deaths do not displace all of them.
+    fn kept_dead(&self) -> Option<NodeId> {
+        let is_keeper = (self.me.tag() as usize).is_multiple_of(NODES_PER_KEEPER);
+        let gone = is_keeper.then(|| self.view.gone())?;
+        gone.filter(|node| self.view.state(node) == Some(MemberState::Dead))
+            .min_by_key(|node| rendezvous(self.me.head(), node.head()))
     }
 
     pub(crate) fn is_spare(&self, node: &NodeId) -> bool {
