@@ -31,6 +31,7 @@ mod runs;
 mod schedules;
 mod scouts;
 mod seeds;
+mod selection;
 mod sharing;
 mod signed_jobs;
 mod sites;
