@@ -395,6 +395,11 @@ impl Job {
         is_empty && !self.is_asleep() && !self.spec.sharing.each_node && !self.spec.batch.offers
     }
 
+    /// Whether a node is or was an owner according to this record.
+    pub(crate) fn lists(&self, node: &NodeId) -> bool {
+        self.actor == *node || self.owners.contains(node) || self.former.contains(node)
+    }
+
     /// Number of task slots, including those that were scaled away.
     #[allow(clippy::cast_possible_truncation)] // There are at most `MAX_COUNT` and a spare.
     pub(crate) const fn len(&self) -> u32 {

@@ -52,11 +52,6 @@ pub(super) struct Removed {
     pub(super) homes: Vec<VolumeHome>,
 }
 
-/// Whether a node is or was an owner according to the local record.
-fn is_listed(job: &Job, node: &NodeId) -> bool {
-    job.actor == *node || job.owners.contains(node) || job.former.contains(node)
-}
-
 impl<'a> Screen<'a> {
     /// Removes the parts of a message that the sender may not send. Returns whether the rest is to be handled.
     ///
@@ -187,9 +182,7 @@ impl<'a> Screen<'a> {
         match message {
             // A launch has a command that no admin has signed.
             BatchMessage::Launch(..) => false,
-            BatchMessage::Renewed(job, _) => {
-                self.job(*job).is_some_and(|it| is_listed(it, &self.from))
-            }
+            BatchMessage::Renewed(job, _) => self.job(*job).is_some_and(|it| it.lists(&self.from)),
             BatchMessage::FindRenewal(_) => true,
         }
     }
@@ -260,10 +253,10 @@ impl<'a> Screen<'a> {
         let is_placed = job.task(id.index).is_some_and(|it| it.node == Some(from));
         let is_proven = |proof: &JobProof| {
             names(proof, &from)
-                && is_current_except(proof, self.gossip.roster(), |it| is_listed(job, it))
+                && is_current_except(proof, self.gossip.roster(), |it| job.lists(it))
         };
         is_placed
-            || is_listed(job, &from)
+            || job.lists(&from)
             || self.proofs.has_issued(id.job, &from)
             || (self.proof_of(id.job).filter(|proof| is_proven(proof)))
                 .is_some_and(|proof| self.proofs.verifier.is_genuine(proof, self.gossip))

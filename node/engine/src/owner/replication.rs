@@ -11,6 +11,7 @@ pub(super) mod owner_set;
 mod replicator;
 mod retention;
 mod routes;
+mod separated;
 mod submits;
 mod tombstones;
 mod uncommitted;
@@ -103,9 +104,10 @@ impl Replication {
         self.replicator.has_all(peer, job)
     }
 
-    /// Whether all reachable peers are up to date and no handover is pending.
+    /// Whether all reachable owners are up to date and no handover is pending.
     pub(super) fn is_idle(&self, ctx: &Ctx<'_>) -> bool {
-        !self.handing_over && self.replicator.is_idle(ctx)
+        let is_awaited = |peer| ctx.is_alive(peer) && self.co_owners.contains(peer);
+        !self.handing_over && !self.replicator.lagging().any(is_awaited)
     }
 
     /// Number of nodes known to have stored the job's record, including this one.

@@ -32,6 +32,7 @@ mod schedules;
 mod scouts;
 mod seeds;
 mod selection;
+mod separated_owners;
 mod sharing;
 mod signed_jobs;
 mod sites;

@@ -36,7 +36,7 @@ fn spec(rng: &mut ChaCha12Rng) -> JobSpec {
 }
 
 /// Sixty machines, each with a view of at most 24 nodes and about 12 links.
-fn large(seed: u64) -> (World, Vec<NodeId>) {
+pub(crate) fn large(seed: u64) -> (World, Vec<NodeId>) {
     let mut options = Options::new(NODES);
     options.config.gossip.view_limit = 24;
     options.config.gossip.link_limit = 12;

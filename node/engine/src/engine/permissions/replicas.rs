@@ -5,7 +5,7 @@ use std::sync::Arc;
 use starling_wire::replicas::{JobHead, JobReplica};
 use starling_wire::{JobId, Time};
 
-use super::{Screen, is_listed};
+use super::Screen;
 use crate::proofs::facts::{covers, permits_sizing};
 
 impl Screen<'_> {
@@ -19,7 +19,7 @@ impl Screen<'_> {
                     head.spec = Arc::clone(&job.spec);
                     (head.first_version, head.submitted) = (job.first_version, job.submitted);
                 }
-                is_listed(job, &self.from) || self.ownership(id).is_some()
+                job.lists(&self.from) || self.ownership(id).is_some()
             }
             (None, Some(head)) => self.is_signed(id, head),
             (None, None) => self.ownership(id).is_some(),

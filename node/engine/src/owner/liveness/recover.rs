@@ -137,6 +137,7 @@ impl Owner {
         self.announce_late(ctx);
         self.release_started(ctx);
         self.report_versions(ctx);
+        self.seek_owners_in_turn(ctx);
         self.scheduler.expire_preemptions(&self.jobs, ctx.now);
         self.rebalance_all(ctx);
         self.hand_over(ctx);

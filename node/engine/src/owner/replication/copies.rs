@@ -18,7 +18,9 @@ impl Owner {
         let replicator = &mut self.replication.replicator;
         let again = ctx.now + ctx.config.resend;
         for to in replicator.take_unsent() {
-            if !ctx.is_alive(&to) {
+            let is_worth_trying =
+                self.replication.co_owners.contains(&to) || ctx.gossip.has_route(&to);
+            if !ctx.is_alive(&to) || !is_worth_trying {
                 continue;
             }
             invariant!(to != ctx.me, "this node is replicating to itself");
@@ -70,6 +72,11 @@ impl Owner {
             let Some(job) = self.jobs.get_mut(&id) else {
                 continue;
             };
+            let is_stranger = !ctx.is_admin(&from) && !job.lists(&from);
+            if is_stranger && (lacking.contains(&id) || over.contains(&id)) {
+                // Any worker may be asked about a job. Only an owner may request the record or close the job.
+                continue;
+            }
             job.refused_by.remove(&from);
             if lacking.contains(&id) {
                 // The peer has lost changes that it had acknowledged.

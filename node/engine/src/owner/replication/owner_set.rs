@@ -257,18 +257,7 @@ impl Owner {
     pub(in crate::owner) fn owner_alive(&mut self, node: NodeId, ctx: &Ctx<'_>) {
         self.replication.mark_present(&node);
         self.replication.replicator.on_reachable(node);
-        // Any admin may have become an owner on the other side of a partition, with better results or a retry.
-        let is_asked = (ctx.gossip.sees_all() && ctx.is_admin(&node))
-            || self.replication.co_owners.contains(&node);
-        for job in self
-            .jobs
-            .values()
-            .take_while(|_| is_asked && node != ctx.me)
-        {
-            if job.state.is_over() && (job.counts.failed > 0 || job.generation > 0) {
-                self.replication.send_state(node, job.id, None);
-            }
-        }
+        self.seek_owners_at(node, ctx);
         for id in self.replication.co_owners.jobs_of(&node) {
             let Some(job) = self.jobs.get(&id).filter(|job| !job.state.is_over()) else {
                 continue;

@@ -7,7 +7,6 @@ use starling_wire::replicas::{
 };
 use starling_wire::{JobId, JobSpec, NodeId, Outcome, Time};
 
-use crate::context::Ctx;
 use crate::job::{Job, Task, TaskState};
 use crate::owner::jobs::Jobs;
 
@@ -116,9 +115,9 @@ impl Replicator {
         }
     }
 
-    /// Whether every peer that can be reached is up to date.
-    pub(super) fn is_idle(&self, ctx: &Ctx<'_>) -> bool {
-        self.peers.keys().all(|peer| !ctx.is_alive(peer))
+    /// The peers that lack changes.
+    pub(super) fn lagging(&self) -> impl Iterator<Item = &NodeId> {
+        self.peers.keys()
     }
 
     /// Resumes sending to a peer that is reachable again.
