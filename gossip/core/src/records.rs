@@ -19,7 +19,7 @@ use crate::view::{Entry, MemberState};
 use crate::{Gossip, Output};
 
 /// One node in this many keeps a dead member in a full view.
-const NODES_PER_KEEPER: usize = 8;
+const KEEP_DEAD_RATIO: usize = 8;
 /// Number of invalid records after which the rest of a message is ignored.
 const MAX_INVALID_PER_MESSAGE: usize = 4;
 /// Maximum number of peers whose invalid records are counted individually.
@@ -277,10 +277,10 @@ impl Gossip {
     }
 
     /// The dead member that this node does not evict. Otherwise the sides of a partition would forget each other, and
-    /// never dial again. Each keeper ranks the dead differently, so later deaths do not displace all of them.
+    /// never dial again. Each node ranks the dead differently, so later deaths do not displace all of them.
     fn kept_dead(&self) -> Option<NodeId> {
-        let is_keeper = (self.me.tag() as usize).is_multiple_of(NODES_PER_KEEPER);
-        let gone = is_keeper.then(|| self.view.gone())?;
+        let is_chosen = (self.me.tag() as usize).is_multiple_of(KEEP_DEAD_RATIO);
+        let gone = is_chosen.then(|| self.view.gone())?;
         gone.filter(|node| self.view.state(node) == Some(MemberState::Dead))
             .min_by_key(|node| rendezvous(self.me.head(), node.head()))
     }
