@@ -483,6 +483,7 @@ impl Owner {
             tracing::info!(job = %id, for_whom = ?actor, "another node is now the job's acting owner");
         }
         let key = job.queue_key();
+        self.scheduler.pass_allowance(job);
         job.role = Role::STANDBY;
         job.sizes.placements.clear();
         job.batch.step_down();

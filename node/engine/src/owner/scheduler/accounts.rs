@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use starling_placement::Amounts;
+use starling_placement::{Amounts, Priority};
 use starling_wire::sharing::{SharingMessage, Usage, UsageReport};
 use starling_wire::{NodeId, Time};
 
 use super::shares::Starvation;
 use super::{Placer, Scheduler};
 use crate::context::Ctx;
-use crate::job::QueueKey;
+use crate::job::{Job, QueueKey};
 use crate::ledger::REPORT_INTERVAL;
 use crate::owner::timers::Timer;
 use crate::projects::MeanNode;
@@ -34,6 +34,8 @@ pub(super) struct Account {
     pub(super) others: Option<Usage>,
     pub(super) allowance: Amounts,
     version: u64,
+    /// Whether the ledger's allowance still includes a job that another owner now acts for.
+    is_outdated: bool,
     ledger: Option<(Time, NodeId)>,
     /// The last report, and when it was sent.
     last: Option<(UsageReport, Time)>,
@@ -95,6 +97,18 @@ impl Scheduler {
     pub(in crate::owner) fn on_contest(&mut self, now: Time) {
         self.accounts.is_touched |= !self.accounts.is_contested(now);
         self.accounts.contested_until = now + CONTEST_DURATION;
+    }
+
+    /// Gives up the allowance of a job's placed tasks, which keep running under another acting owner.
+    pub(in crate::owner) fn pass_allowance(&mut self, job: &Job) {
+        if job.spec.priority() > Priority::BestEffort
+            && let Some(account) = self.accounts.get_mut(&job.spec.project)
+        {
+            let mut reserved = Amounts::default();
+            job.add_reserved(job.placed_count(), &mut reserved);
+            account.allowance.subtract(&reserved, 1);
+            account.is_outdated |= job.placed_count() > 0;
+        }
     }
 
     pub(in crate::owner) fn on_projects_changed(&mut self) {
@@ -199,7 +213,7 @@ impl Placer<'_> {
             (account.last, account.unanswered_since) = (None, None);
             accounts.ledgers_changed = true;
         }
-        report.version = account.version;
+        (report.version, account.is_outdated) = (account.version, false);
         if account.jobs.is_empty() {
             (account.allowance, report.allowance) = (Amounts::default(), Amounts::default());
         }
@@ -239,10 +253,13 @@ impl Placer<'_> {
         let Some(account) = account.filter(|account| version >= account.version) else {
             return;
         };
+        account.unanswered_since = None;
+        if account.is_outdated {
+            return;
+        }
         // A lowered allowance is confirmed with the next report.
         accounts.is_touched |= version > account.version;
         (account.others, account.allowance, account.version) = (Some(others), allowance, version);
-        account.unanswered_since = None;
         self.wake_within_quota(project, ctx);
     }
 }
