@@ -30,7 +30,7 @@ const GROWTH_PARTS: u32 = 16;
 /// The unplaced tasks of a job that need allowance.
 #[derive(Clone, Copy, Default)]
 struct Unplaced {
-    /// Replicas that have run, and are being restarted or rescheduled.
+    /// Replicas that have run, and are being restarted, rescheduled or updated.
     returning: u32,
     new: u32,
 }
@@ -58,12 +58,33 @@ impl Placer<'_> {
                 u32::from(is_queued || task.pauses_until.is_some_and(|until| until >= now));
             queued -= u32::from(is_queued);
         }
+        let inherited = self
+            .vacated_for(job)
+            .saturating_sub(job.placed_count() + returning);
+        (returning, queued) = (returning + inherited, queued.saturating_sub(inherited));
         // A job that waits for other jobs or for its owners needs no allowance yet.
         let is_due = entry.is_some_and(|entry| entry.waits() || entry.round().is_some());
         Unplaced {
             returning,
             new: if is_due { queued } else { 0 },
         }
+    }
+
+    /// Number of replicas that an update has stopped. Their allowance stays with the service.
+    fn vacated_for(&self, job: &Job) -> u32 {
+        let is_advancing = job.is_updating() && !job.update.given_up && !job.is_stopping();
+        let old = job.spec.replaces.and_then(|id| self.jobs.get(&id));
+        let Some(old) = old.filter(|_| is_advancing && is_service(&job.spec)) else {
+            return 0;
+        };
+        let entry = self.scheduler.queue.get(&old.queue_key());
+        let stopped = (0..).zip(&old.tasks).filter(|(index, task)| {
+            task.state == TaskState::Pending
+                && task.epoch != 0
+                && !entry.is_some_and(|it| it.contains(*index))
+        });
+        let missing = old.wanted().saturating_sub(old.placed_count());
+        count(stopped.count()).min(missing).min(job.wanted())
     }
 
     /// Takes tasks from the queue. Under a quota, returning replicas come first, because the allowance may be theirs.

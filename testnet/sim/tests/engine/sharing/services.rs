@@ -232,3 +232,28 @@ fn a_requested_rebalancing_moves_at_once_but_never_with_volumes() {
         Some("its replicas use volumes")
     );
 }
+
+#[test]
+fn an_update_at_a_full_quota_keeps_its_allowance_from_a_waiting_service() {
+    for (count, rival_owner) in [(1, 0), (1, 1), (2, 0), (2, 1)] {
+        let (mut world, nodes) = cluster(0, 3, 0);
+        set_project(
+            &mut world,
+            nodes[0],
+            "lab",
+            None,
+            Some(400 * u64::from(count)),
+        );
+        world.run_for(10 * SECOND);
+        let mut spec = service("lab/web", count, 400);
+        let old = start(&mut world, nodes[0], spec.clone());
+        let rival = world
+            .submit(nodes[rival_owner], service("lab/rival", 1, 400))
+            .unwrap();
+        world.run_for(10 * SECOND);
+        spec.replaces = Some(old);
+        let new = world.submit(nodes[0], spec).unwrap();
+        await_running(&mut world, new, count as usize, 120 * SECOND);
+        assert!(hosts(&world, old).is_empty() && crate::common::starts(&world, rival).is_empty());
+    }
+}
