@@ -1,60 +1,39 @@
 //! Placement rounds: rank the cached view, probe the best candidates, distribute the tasks by the replies, and claim.
 
-use std::collections::BTreeSet;
-use std::collections::btree_map::{BTreeMap, Entry};
+mod decision;
+mod probes;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_placement::Miss;
 use starling_placement::plan::CachedNode;
 use starling_placement::sample::size;
 use starling_placement::select::{Exclusion, Purpose, is_free};
-use starling_placement::{
-    Answer, Decision, Need, NodeLoad, Plan, Priority, Rule, best, plan, share,
-};
+use starling_placement::{Answer, Miss, Need, NodeLoad, Plan, Priority, Rule, plan};
 use starling_wire::{JobId, JobSpec, NodeId, Time};
 
 use super::candidates::{facts_of, sample_view};
-use super::claim::ClaimSource;
-use super::explain::{self, describe_capacity, explain};
+use super::explain;
 use super::selector::Selector;
 use super::volumes::Binding;
 use super::{Placer, Scheduler};
 use crate::context::{Ctx, as_candidate};
-use crate::demand::{need_of, send_probe};
+use crate::demand::need_of;
 use crate::invariant::{invariant, violated};
-use crate::job::{Job, QueueKey, SearchLog, bounded_reason};
+use crate::job::{Job, QueueKey, SearchLog};
 use crate::owner::Owner;
 use crate::owner::jobs::Jobs;
 use crate::owner::leases::grants::could_start;
-use crate::owner::timers::Timer;
 use crate::owner::zones::Spread;
-use crate::owner::zones::is_spread;
 use crate::scout;
 
 /// Maximum number of tasks that one round places.
 pub(super) const ROUND_TASKS: u32 = 256;
 /// Maximum number of concurrent rounds. Further jobs wait for their turn.
 const MAX_ROUNDS: usize = 64;
-/// Maximum number of candidates probed for one task if nodes differ in fit.
-const MAX_ASKED: usize = 8;
-/// Maximum number of probes for a batch of tasks, as a multiple of the initial number.
-const MAX_PROBE_FACTOR: usize = 4;
 /// Maximum number of probes for a job about which only hosts can decide.
 const MAX_HOST_PROBES: usize = 64;
-/// The next candidate is also probed if its cached score beats the best reply by this margin. A score of 1 is a task's
-/// best speed.
-const MARGIN: f64 = 0.1;
-/// Probing continues while it has taken less than one part in this of the mean task duration.
-const PROBE_TIME_DIVISOR: u32 = 20;
-/// Number of waitlists to join for each unplaced task.
-const WAITLISTS: usize = 4;
-/// Maximum number of waitlists to join for one job.
-const MAX_WAITLISTS: usize = 256;
-/// Minimum delay before the next round of a job that found no capacity.
-const MIN_BLOCK_DELAY: Duration = Duration::from_millis(100);
-/// Maximum initial delay. Failed rounds double it twice. Nodes with freed capacity send offers meanwhile.
-const MAX_BLOCK_DELAY: Duration = Duration::from_secs(4);
 
 /// A node's reply to a probe: its load, the number of tasks that it would accept, and a conflicting port or 0.
 type ProbeReply = (NodeLoad, u32, u16);
@@ -191,35 +170,6 @@ impl Placer<'_> {
         self.advance_round(request, ctx);
     }
 
-    /// Probes the first candidates of a round, or uses their cached state as the reply.
-    fn ask(
-        &mut self,
-        request: u64,
-        round: &mut Round,
-        view: &[CachedNode<'_, NodeId>],
-        ctx: &mut Ctx<'_>,
-    ) {
-        let Some(job) = self.jobs.get(&round.job) else {
-            return;
-        };
-        if round.is_asked {
-            let demand = job.demand();
-            self.counters.probes += round.asked.len() as u64;
-            for node in &round.asked {
-                send_probe(*node, request, &demand, ctx);
-            }
-            self.timers.set(round.deadline, Timer::Round(request));
-        } else {
-            let asked = view
-                .iter()
-                .filter(|known| round.asked.contains(&known.node));
-            round.answers.extend(asked.map(|known| {
-                let room = known.load.free.room_for(&job.spec.need, round.most);
-                (known.node, (known.load, room, 0))
-            }));
-        }
-    }
-
     /// The candidates of a round, and whether they are the `places` of scouts, whose load is current.
     fn view_for<'a>(
         &self,
@@ -304,254 +254,6 @@ impl Placer<'_> {
             }
         }
         view
-    }
-
-    /// A probe was answered.
-    pub(in crate::owner) fn on_room(
-        &mut self,
-        from: NodeId,
-        request: u64,
-        reply: ProbeReply,
-        ctx: &mut Ctx<'_>,
-    ) {
-        let Some(round) = self.scheduler.rounds.get_mut(&request) else {
-            return;
-        };
-        if round.asked.contains(&from) {
-            round.answers.insert(from, reply);
-            self.advance_round(request, ctx);
-        }
-    }
-
-    /// A probe was answered with a reason why no task fits.
-    pub(in crate::owner) fn on_unfit(
-        &mut self,
-        from: NodeId,
-        request: u64,
-        (load, reason): (NodeLoad, String),
-        ctx: &mut Ctx<'_>,
-    ) {
-        if let Some(round) = self
-            .scheduler
-            .rounds
-            .get_mut(&request)
-            .filter(|round| round.asked.contains(&from))
-        {
-            round.reasons.insert(from, bounded_reason(reason));
-        }
-        self.on_room(from, request, (load, 0, 0), ctx);
-    }
-
-    pub(in crate::owner) fn advance_round(&mut self, request: u64, ctx: &mut Ctx<'_>) {
-        let over =
-            |round: &Round| round.answers.len() == round.asked.len() || round.deadline <= ctx.now;
-        if self.scheduler.rounds.get(&request).is_some_and(over) && !self.ask_more(request, ctx) {
-            self.decide(request, ctx);
-        }
-    }
-
-    /// Distributes the tasks of a round among the nodes that replied, and sends the claims.
-    fn decide(&mut self, request: u64, ctx: &mut Ctx<'_>) {
-        let Entry::Occupied(round) = self.scheduler.rounds.entry(request) else {
-            return violated!("cannot decide a round that has ended");
-        };
-        let Some(job) = self.jobs.get(&round.get().job) else {
-            return violated!(
-                "cannot decide a round for {}: unknown job",
-                round.remove().job
-            );
-        };
-        if !job.durable {
-            // No task starts while a crash could still lose the job. `on_durable` resumes the round.
-            return;
-        }
-        let round = round.remove();
-        let key = job.queue_key();
-        let Some(count) = self.scheduler.queue.end_round(&key, request) else {
-            return violated!("{} has two rounds, or no task to place", job.id);
-        };
-        if count == 0 {
-            // They were stopped, or found running, meanwhile.
-            return;
-        }
-        let ready = u32::try_from(count).unwrap_or(u32::MAX);
-        // A single-task round stays one. A larger round also places the tasks that were queued meanwhile.
-        let most = if round.most == 1 { 1 } else { ROUND_TASKS };
-        let ready = ready.min(most).min(self.uncovered(job.id, ctx));
-        let spec = Arc::clone(&job.spec);
-        let need = need_of(&spec);
-        let answers: Vec<_> = answers(&round, ctx).collect();
-        self.counters.rounds += 1;
-        let now = ctx.now;
-        let policy = &ctx.config.policy;
-        let (given, placed, decision, slows) = ctx.knowledge.judge(policy, |fit| {
-            let given = share(&need, ready, &answers, fit);
-            let placed: u32 = given.iter().sum();
-            let (decision, slows) = explain(&round, &need, &answers, &given, fit, placed, now);
-            (given, placed, Arc::new(decision), slows)
-        });
-        let wins: Vec<_> = answers
-            .iter()
-            .zip(&given)
-            .filter(|(_, given)| **given > 0)
-            .map(|(answer, given)| (answer.node, *given, answer.load))
-            .collect();
-        for (node, tasks, load) in wins {
-            // A rescheduled task counts with its earlier size if that was greater, which leaves less for the others.
-            let tasks = tasks.min(self.claimable(key.job, ctx));
-            if tasks == 0 {
-                break;
-            }
-            let decision = &decision;
-            self.bind(
-                key,
-                node,
-                ClaimSource::Round {
-                    tasks,
-                    decision,
-                    load,
-                },
-                ctx,
-            );
-        }
-        if placed < ready {
-            // Other sampled candidates may have the capacity that these lacked.
-            let has_more = placed > 0 && round.plan.candidates.len() > round.asked.len();
-            let progress = has_more || self.tries_next_tier(&key, &round);
-            if !(progress && self.scheduler.queue.add_asked(&key, &round.asked)) {
-                self.block(key, &round, decision, slows, ctx);
-            }
-        }
-    }
-
-    /// Whether a round that left tasks is followed by one in the next tier: at other sites, or in domains with more
-    /// replicas. The load of a node does not show whether its host will accept a task.
-    fn tries_next_tier(&self, key: &QueueKey, round: &Round) -> bool {
-        let job = self
-            .jobs
-            .get(&key.job)
-            .filter(|job| round.is_local || (job.may_conflict() && is_spread(job)));
-        // The only hosts that affinity allows may be in the last tier.
-        let asks_all = job.is_some_and(|job| job.spec.sharing.has_affinity());
-        let entry = self.scheduler.queue.get(key).filter(|entry| {
-            let may_ask = entry.asked().len() < MAX_HOST_PROBES || (asks_all && entry.searches());
-            job.is_some() && (!entry.waits() || may_ask)
-        });
-        entry.is_some_and(|entry| round.asked.iter().any(|node| !entry.asked().contains(node)))
-    }
-
-    /// Probes further candidates if nodes differ in fit, and either the probed ones had no capacity or, for a single
-    /// task, every reply is worse than the next cached score. Returns whether any probe was sent.
-    fn ask_more(&mut self, request: u64, ctx: &mut Ctx<'_>) -> bool {
-        let Some(round) = self.scheduler.rounds.get_mut(&request) else {
-            violated!("cannot extend a round that has ended");
-            return false;
-        };
-        let Some(job) = self.jobs.get(&round.job) else {
-            violated!("cannot extend a round for {}: unknown job", round.job);
-            return false;
-        };
-        let waited = ctx.now.since(round.begun);
-        let left = round.plan.candidates.get(round.asked.len()..);
-        let Some(next) = left.unwrap_or_default().first() else {
-            return false;
-        };
-        let entry = self.scheduler.queue.get(&job.queue_key());
-        let searches = job.needs_host() && entry.is_some_and(|entry| entry.searches());
-        let most = if searches { MAX_HOST_PROBES } else { MAX_ASKED };
-        if !round.is_asked || round.asked.len() >= most.max(round.plan.probes * MAX_PROBE_FACTOR) {
-            return false;
-        }
-        let need = need_of(&job.spec);
-        let answers: Vec<_> = answers(round, ctx).collect();
-        let more = ctx.knowledge.judge(&ctx.config.policy, |fit| {
-            if searches && answers.iter().all(|answer| answer.room == 0) {
-                return round.asked.len() * (MAX_PROBE_FACTOR - 1);
-            }
-            if !fit.spreads(&need) {
-                return 0;
-            }
-            let lone = round.most == 1 && waited * PROBE_TIME_DIVISOR < self.scheduler.mean_service;
-            match best(&need, &answers, fit) {
-                None => round.plan.probes,
-                Some(best) if lone && best + MARGIN < next.score.total() => 1,
-                Some(_) => 0,
-            }
-        });
-        let left = round.plan.candidates.iter().skip(round.asked.len());
-        let more: Vec<NodeId> = left.take(more).map(|next| next.node).collect();
-        if more.is_empty() {
-            return false;
-        }
-        let demand = job.demand();
-        round.deadline = ctx.reply_deadline(ctx.config.probe_timeout);
-        self.timers.set(round.deadline, Timer::Round(request));
-        self.counters.probes += more.len() as u64;
-        for node in more {
-            round.asked.push(node);
-            send_probe(node, request, &demand, ctx);
-        }
-        true
-    }
-
-    /// Blocks a job with unplaced tasks, and joins the waitlists of the nodes that could run them.
-    fn block(
-        &mut self,
-        key: QueueKey,
-        round: &Round,
-        decision: Arc<Decision<NodeId>>,
-        slows_others: bool,
-        ctx: &mut Ctx<'_>,
-    ) {
-        let Some(job) = self.jobs.get(&key.job) else {
-            return violated!("cannot block {}: unknown job", key.job);
-        };
-        let (demand, needs_host) = (job.demand(), job.needs_host());
-        let text = if round.plan.candidates.is_empty() && job.batch.avoids_any(ctx.now) {
-            "a node that its framework has not declined".to_owned()
-        } else if round.plan.candidates.is_empty() && !round.has_port_conflict() {
-            explain::describe_node(&job.spec).to_owned()
-        } else if round.delayed_until.is_some() {
-            explain::FASTER_NODE.to_owned()
-        } else if slows_others {
-            explain::UNCONTENDED_NODE.to_owned()
-        } else {
-            describe_capacity(&job.spec)
-        };
-        let text = self.describe_binding(&job.spec, text, ctx)
-            + &self.describe_holds(key.job, ctx)
-            + &explain::describe_missing_routes(&job.spec, ctx);
-        if let Some(job) = self.jobs.get_mut(&key.job) {
-            job.waits = Some((decision, text));
-        }
-        let pause = (self.scheduler.mean_service * 2).clamp(MIN_BLOCK_DELAY, MAX_BLOCK_DELAY);
-        let blocked = self.scheduler.queue.block(key, pause, ctx.now);
-        let until = round
-            .delayed_until
-            .map_or(blocked.until, |it| it.min(blocked.until));
-        self.scheduler.queue.block_until(&key, until);
-        self.timers.set(until, Timer::Blocked(key.job));
-        self.scheduler
-            .queue
-            .join_turns((demand.terms.priority, demand.terms.project.clone()), key);
-        let least = if needs_host {
-            round.asked.len() + blocked.asked.len()
-        } else {
-            0
-        };
-        let most = (blocked.count * WAITLISTS).max(least).min(MAX_WAITLISTS);
-        let candidates = round.plan.candidates.iter().map(|ranked| ranked.node);
-
-        self.join_waitlists(
-            candidates.chain(blocked.asked).take(most),
-            &demand,
-            blocked.count,
-            ctx,
-        );
-        // A job that could start on a slower node preempts nothing.
-        if round.delayed_until.is_none() {
-            self.seek_victims(key.job, ctx);
-        }
     }
 }
 
