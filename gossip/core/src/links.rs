@@ -206,7 +206,7 @@ impl Gossip {
         if first {
             self.greet(now, node, dialled, out);
             self.trim(now, &node, out);
-            // A large cluster has many short-lived links, and measures only those that it watches.
+            // A large cluster has many short-lived links, and measures only those that it watches or that reply late.
             if self.links.full {
                 self.measure(now, node, out);
             }

@@ -82,40 +82,26 @@ impl Placer<'_> {
         source: ClaimSource<'_>,
         ctx: &mut Ctx<'_>,
     ) {
-        let (indices, decision, mut load, epoch) = match source {
+        let (tasks, decision, mut load, epoch) = match source {
             ClaimSource::Round {
                 tasks,
                 decision,
                 load,
-            } => (
-                self.take_tasks(&key, tasks, ctx),
-                Some(decision),
-                Some(load),
-                None,
-            ),
-            ClaimSource::Offer { tasks, decision } => (
-                self.take_tasks(&key, tasks, ctx),
-                Some(decision),
-                None,
-                None,
-            ),
-            ClaimSource::Hold { decision } => {
-                (self.take_tasks(&key, 1, ctx), Some(decision), None, None)
-            }
+            } => (tasks, Some(decision), Some(load), None),
+            ClaimSource::Offer { tasks, decision } => (tasks, Some(decision), None, None),
+            ClaimSource::Hold { decision } => (1, Some(decision), None, None),
             ClaimSource::Gang {
                 tasks,
                 decision,
                 epoch,
-            } => (
-                self.take_tasks(&key, tasks, ctx),
-                Some(decision),
-                None,
-                Some(epoch),
-            ),
-            ClaimSource::Retry { index } => {
-                self.scheduler.queue.remove(&key, index);
-                (vec![index], None, None, None)
-            }
+            } => (tasks, Some(decision), None, Some(epoch)),
+            ClaimSource::Retry { .. } => (1, None, None, None),
+        };
+        let indices = if let ClaimSource::Retry { index } = source {
+            self.scheduler.queue.remove(&key, index);
+            vec![index]
+        } else {
+            self.take_tasks(&key, tasks, ctx)
         };
         self.account_for(key.job, indices.len(), source, ctx);
         invariant!(
