@@ -20,10 +20,15 @@ impl World {
         if machine.is_up() {
             self.save(at, fx.saves, fx.after);
         } else {
-            // The daemon has left, and has written its state before it exited.
+            // The daemon has left, and has written its state and published its last events before it exited.
             machine
                 .disk
                 .write(fx.saves.into_iter().map(|save| (save.key, save.value)));
+            let events = fx
+                .after
+                .into_iter()
+                .filter(|it| matches!(it, Effect::Event(_)));
+            self.act(at, events.collect());
         }
     }
 
