@@ -261,6 +261,7 @@ impl Gossip {
         target: NodeId,
         out: &mut Vec<Output>,
     ) {
+        self.request_dial_back(now, from, target, out);
         if target == self.me || self.has_just_heard(now, &target) {
             self.vouch(now, target, from, out);
         } else if self.view.state(&target).is_some_and(MemberState::is_live) {
@@ -268,7 +269,7 @@ impl Gossip {
         }
     }
 
-    /// Handles an indirect ack: `from` has heard from `target` since this node asked.
+    /// Handles an indirect ack: `from` has heard from `target` since this node asked, or `target` cannot dial this node.
     pub(crate) fn on_indirect_ack(
         &mut self,
         now: Time,
@@ -283,6 +284,9 @@ impl Gossip {
             .map(|entry| entry.record().incarnation);
         if from == target || target == self.me || held.is_none_or(|held| incarnation < held) {
             return;
+        }
+        if !self.links.full && self.has_route(&target) {
+            self.dial_now(now, target, out);
         }
         self.note_intermediary(now, target, from, out);
         self.vouched(now, target, out);

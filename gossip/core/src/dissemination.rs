@@ -165,8 +165,8 @@ impl Gossip {
         self.declare_gone(now, node, state, out);
     }
 
-    /// Sends the newer record of `node` to a peer whose rumour was about an old incarnation.
-    fn correct(&mut self, now: Time, from: NodeId, node: NodeId, out: &mut Vec<Output>) {
+    /// Sends the record of `node` to a peer that has an older one, or may have none.
+    pub(crate) fn correct(&mut self, now: Time, from: NodeId, node: NodeId, out: &mut Vec<Output>) {
         if !self.links.is_linked(&from) || !self.links.may_send_correction(&from, now) {
             return;
         }

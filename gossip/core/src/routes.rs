@@ -38,11 +38,28 @@ impl Gossip {
 
     /// Asks who reaches a member after a dial has failed.
     pub(crate) fn seek_intermediary(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
-        if self.links.full
+        if (self.links.full || self.works_with(&node))
             && self.view.state(&node) == Some(MemberState::Alive)
             && self.needs_indirect_probe(now, &node)
         {
             self.send_ping_reqs(now, node, out);
+        }
+    }
+
+    /// `asker` has no link to `target`, which may be behind NAT. In a large cluster `target` would not dial by itself, but
+    /// an indirect ack makes it do so.
+    pub(crate) fn request_dial_back(
+        &mut self,
+        now: Time,
+        asker: NodeId,
+        target: NodeId,
+        out: &mut Vec<Output>,
+    ) {
+        if !self.links.full && self.links.is_linked(&target) {
+            if !self.has_all() {
+                self.correct(now, target, asker, out);
+            }
+            self.vouch(now, asker, target, out);
         }
     }
 
