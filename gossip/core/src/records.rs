@@ -263,10 +263,15 @@ impl Gossip {
         if chosen.is_none() {
             // Identities are random, so those after a random one are random members.
             let start = NodeId(self.rng.random());
-            let around = self.view.successors(&start).take(64);
-            chosen = around
-                .into_iter()
-                .find(|node| self.is_spare(node) && Some(*node) != kept);
+            let around = || {
+                self.view
+                    .successors(&start)
+                    .take(64)
+                    .filter(|node| Some(*node) != kept)
+            };
+            // Otherwise a node that keeps asking all members of its view would never find the one that it lacks.
+            let linked = || around().find(|node| !self.is_pinned(node));
+            chosen = around().find(|node| self.is_spare(node)).or_else(linked);
         }
         let Some(node) = chosen else {
             return false;
