@@ -9,9 +9,9 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha12Rng;
 use starling_engine::{Command, EventKind, Reply, RequestId};
-use starling_placement::Resources;
+use starling_placement::{Capability, Resources};
 use starling_sim::sim::{Options, World};
-use starling_wire::{JobId, JobSpec, NodeId, TaskId};
+use starling_wire::{JobId, JobSpec, NodeId, Restart, TaskId};
 
 const SECOND: Duration = Duration::from_secs(1);
 const NODES: usize = 60;
@@ -35,13 +35,21 @@ fn spec(rng: &mut ChaCha12Rng) -> JobSpec {
     }
 }
 
-/// Sixty machines, each with a view of at most 24 nodes and about 12 links.
 pub(crate) fn large(seed: u64) -> (World, Vec<NodeId>) {
-    let mut options = Options::new(NODES);
+    with_partial_views(seed, NODES)
+}
+
+/// Each machine has a view of at most 24 nodes and about 12 links.
+pub(crate) fn with_partial_views(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
+    let mut options = Options::new(nodes);
     options.config.gossip.view_limit = 24;
     options.config.gossip.link_limit = 12;
     options.config.gossip.ring_links = 4;
     options.acquaintances = 4;
+    let Capability { label, value, .. } = Capability::SHARING;
+    for machine in &mut options.machines {
+        machine.labels.push((label.into(), value.into()));
+    }
     let mut world = World::new(seed, options);
     world.run_for(30 * SECOND);
     let nodes = world.nodes();
@@ -158,4 +166,13 @@ fn a_job_has_one_acting_owner_with_partial_views() {
 #[test]
 fn owners_take_over_in_order_with_partial_views() {
     seeds(12).for_each(lethal);
+}
+
+#[test]
+fn a_service_on_each_node_is_refused() {
+    let (mut world, nodes) = large(0);
+    let mut spec = spec(&mut ChaCha12Rng::seed_from_u64(0));
+    (spec.count, spec.restart, spec.sharing.each_node) = (1, Restart::Always, true);
+    let error = world.submit(nodes[0], spec).unwrap_err().to_string();
+    assert!(error.contains("fewer than 24 nodes"), "{error}");
 }

@@ -53,6 +53,7 @@ impl Owner {
         check_possible(&spec, ctx)?;
         check_quota(&spec, ctx)?;
         check_gang(&spec, ctx)?;
+        check_each_node(&spec, ctx)?;
         self.evict_results(&spec, ctx)?;
         let id = loop {
             let id = JobId(ctx.rng.random());
@@ -288,6 +289,24 @@ fn check_quota(spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), SpecError> {
         "project",
         problem,
         "request less, or raise the quota with `starling project set`",
+    ))
+}
+
+/// Refuses a new job for each node if the view cannot hold all nodes. It would appear complete, but run only on some.
+fn check_each_node(spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), SpecError> {
+    let is_on_each =
+        spec.sharing.each_node || spec.schedule.as_ref().is_some_and(|it| it.each_node);
+    if !is_on_each || spec.replaces.is_some() || ctx.gossip.has_all() {
+        return Ok(());
+    }
+    let problem = format!(
+        "`each-node` needs a cluster of fewer than {} nodes",
+        ctx.config.gossip.view_limit
+    );
+    Err(SpecError::new(
+        "on",
+        problem,
+        "remove `on`, and set `count` instead",
     ))
 }
 
