@@ -1,7 +1,7 @@
 //! Rolling updates, in which a job replaces an earlier one task by task.
 
 use serde::{Deserialize, Serialize};
-use starling_types::ids::JobId;
+use starling_types::ids::{JobId, NodeId};
 use starling_types::newer::extensible;
 use starling_types::time::Time;
 
@@ -164,7 +164,7 @@ impl ServiceVersion {
     }
 }
 
-/// Lets the versions of a service find each other when a partition has given them different owners.
+/// Lets the records of a job, or the versions of a service, find each other when a partition has given them different owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -175,6 +175,12 @@ pub struct Versions {
     /// A service whose current version the receiver should report if it acts for it.
     #[serde(rename = "w", skip_serializing_if = "Option::is_none")]
     pub wanted: Option<JobId>,
+    /// The sender owns jobs that were submitted to this node, and asks for their other owners.
+    #[serde(rename = "t", skip_serializing_if = "Option::is_none")]
+    pub taker: Option<NodeId>,
+    /// The response to `taker`: the same node, and the members to ask about its jobs.
+    #[serde(rename = "r", skip_serializing_if = "Option::is_none")]
+    pub referral: Option<(NodeId, Vec<NodeId>)>,
 }
 
 impl Versions {
@@ -183,6 +189,8 @@ impl Versions {
         Self {
             current,
             wanted: None,
+            taker: None,
+            referral: None,
         }
     }
 
@@ -191,6 +199,8 @@ impl Versions {
         Self {
             current: Vec::new(),
             wanted: Some(service),
+            taker: None,
+            referral: None,
         }
     }
 }

@@ -171,6 +171,16 @@ impl<V> Ctx<'_, V> {
         nodes
     }
 
+    /// Omits the nodes behind a metered link in most turns of a periodic message.
+    pub(crate) fn spare_metered(&self, mut nodes: Vec<NodeId>, turn: u32) -> Vec<NodeId> {
+        /// It is prime, so that all members get their turn.
+        const METERED_PERIOD: u32 = 31;
+        if !turn.is_multiple_of(METERED_PERIOD) {
+            nodes.retain(|node| !self.gossip.is_metered(&self.me) && !self.gossip.is_metered(node));
+        }
+        nodes
+    }
+
     /// When a wait for replies ends, which on a LAN takes `timeout`.
     pub(crate) fn reply_deadline(&self, timeout: Duration) -> Time {
         self.now + timeout + self.gossip.longest_round_trip()

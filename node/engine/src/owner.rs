@@ -155,7 +155,10 @@ impl Owner {
                 items,
                 pinned,
             } => self.on_await(from, (job, &project), (&items, &pinned), ctx),
-            JobMessage::Versions(versions) => self.on_versions(from, &versions, ctx),
+            JobMessage::Versions(versions) => {
+                self.on_owner_search(from, &versions, ctx);
+                self.on_versions(from, &versions, ctx);
+            }
             JobMessage::Awaited { job, items } => self.on_awaited(from, job, &items),
             _ => {}
         }
@@ -297,10 +300,12 @@ impl Owner {
         self.scheduler.take_hold_hosts()
     }
 
-    /// The other owners of this node's unfinished jobs, and the ledgers of their projects.
+    /// The other owners of this node's unfinished jobs, the ledgers of their projects, and the contacts of a search for owners.
     pub(crate) fn partners(&self) -> impl Iterator<Item = NodeId> {
         let owners = self.replication.co_owners().open().map(|(peer, _)| *peer);
-        owners.chain(self.scheduler.ledgers())
+        owners
+            .chain(self.scheduler.ledgers())
+            .chain(self.replication.contacts())
     }
 
     /// Whether all other owners that can be reached are up to date, and nothing remains to be handed over.

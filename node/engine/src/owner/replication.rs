@@ -27,6 +27,7 @@ use crate::input::RequestId;
 use crate::job::Job;
 use co_owners::CoOwners;
 use replicator::Replicator;
+use separated::OwnerSearch;
 use submits::Submits;
 use tombstones::Tombstones;
 use uncommitted::Uncommitted;
@@ -42,6 +43,7 @@ pub(super) struct Replication {
     uncommitted: Uncommitted,
     submits: Submits,
     tombstones: Tombstones,
+    search: OwnerSearch,
     /// The other owners of the jobs that are submitted to this node.
     companions: Vec<NodeId>,
     /// Other owners that are gone, and since when.
@@ -72,9 +74,14 @@ impl Replication {
         &self.co_owners
     }
 
+    /// The nodes that the search for separated owners needs in the view.
+    pub(super) fn contacts(&self) -> impl Iterator<Item = NodeId> {
+        self.search.contacts()
+    }
+
     /// Whether the set of owners to monitor has changed since the last call.
     pub(super) const fn take_peers_changed(&mut self) -> bool {
-        self.co_owners.take_changed()
+        self.co_owners.take_changed() | self.search.take_changed()
     }
 
     /// Queues a job's spec and list of owners for one peer.

@@ -38,6 +38,17 @@ fn versions() -> [(&'static str, JobMessage); 3] {
     ]
 }
 
+/// Nodes up to 0.3.0 ignore these.
+fn owner_search() -> [(&'static str, JobMessage); 2] {
+    let (mut query, mut reply) = (Versions::default(), Versions::default());
+    query.taker = Some(node(1));
+    reply.referral = Some((node(1), vec![node(2)]));
+    [
+        ("owners-query", JobMessage::Versions(query)),
+        ("owners-referral", JobMessage::Versions(reply)),
+    ]
+}
+
 /// One sample of each message.
 pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
     let later = JobSpec {
@@ -97,5 +108,6 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         ("reports-ready", reports),
     ];
     messages.extend(versions());
+    messages.extend(owner_search());
     messages
 }

@@ -137,7 +137,7 @@ impl Owner {
         self.announce_late(ctx);
         self.release_started(ctx);
         self.report_versions(ctx);
-        self.seek_owners_in_turn(ctx);
+        self.seek_owners(ctx);
         self.scheduler.expire_preemptions(&self.jobs, ctx.now);
         self.rebalance_all(ctx);
         self.hand_over(ctx);
@@ -146,12 +146,12 @@ impl Owner {
         ctx.fx
             .saves
             .extend(self.liveness.end_audit().map(Save::lazy));
-        if self.jobs.open_tasks() > 0 || !self.jobs.is_empty() {
+        if !self.jobs.is_empty() || self.replication.contacts().next().is_some() {
             self.ensure_audit(ctx);
         }
     }
 
-    /// Audits continue as long as this node has a job.
+    /// Audits continue as long as this node has a job, or a contact that must expire.
     pub(in crate::owner) fn ensure_audit(&mut self, ctx: &Ctx<'_>) {
         self.liveness
             .schedule_audit(ctx.now + ctx.config.audit, &mut self.timers);

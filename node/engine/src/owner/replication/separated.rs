@@ -1,16 +1,103 @@
 //! The search for other groups of owners. After a partition, two groups may have no live node in common. Both would run
 //! the job, or show different results. A node that gets a job's state and has a record merges the two.
+//!
+//! With partial views, the groups meet at the members whose IDs are nearest to that of the node that accepted the job.
+//! Every view has its ring neighbours, so each referral leads nearer, as in a lookup in a distributed hash table.
 
-use starling_wire::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use starling_wire::jobs::JobMessage;
+use starling_wire::update::Versions;
+use starling_wire::{NodeId, Time};
 
 use crate::context::Ctx;
 use crate::epoch::FIRST_TERM;
 use crate::job::Job;
 use crate::owner::Owner;
-use crate::versions::knows_v7;
+use crate::versions::knows_v10;
 
-/// Number of members that are asked with each audit if views are partial.
-const FANOUT: usize = 4;
+/// Number of members at which owners meet. Some may be unreachable, or of an older version.
+const MEETING_NODES: usize = 3;
+/// Number of successive audits that ask about the jobs of one taker. Each follows one referral.
+const LOOKUP_AUDITS: u32 = 6;
+const MAX_CONTACTS: usize = 64;
+const CONTACT_TTL: Duration = Duration::from_secs(1_800);
+
+/// Nodes that stay in the view for a search: by taker and node, the time of the last mention.
+#[derive(Default)]
+struct Contacts {
+    mentions: BTreeMap<(NodeId, NodeId), Time>,
+    is_changed: bool,
+}
+
+impl Contacts {
+    fn insert(&mut self, taker: NodeId, node: NodeId, now: Time) {
+        self.is_changed |= self.mentions.insert((taker, node), now).is_none();
+        if self.mentions.len() > MAX_CONTACTS
+            && let Some((&oldest, _)) = self.mentions.iter().min_by_key(|(_, at)| **at)
+        {
+            self.mentions.remove(&oldest);
+        }
+    }
+
+    fn expire(&mut self, now: Time) {
+        let before = self.mentions.len();
+        self.mentions.retain(|_, at| now.since(*at) < CONTACT_TTL);
+        self.is_changed |= self.mentions.len() < before;
+    }
+
+    fn live(&self, taker: NodeId, ctx: &Ctx<'_>) -> Vec<NodeId> {
+        let all = self.mentions.keys();
+        all.filter(|it| it.0 == taker && ctx.is_alive(&it.1))
+            .map(|it| it.1)
+            .collect()
+    }
+}
+
+/// This node's part in the searches of a cluster with partial views.
+#[derive(Default)]
+pub(super) struct OwnerSearch {
+    /// The taker whose jobs this node has last asked about.
+    taker: Option<NodeId>,
+    referrals: Contacts,
+    /// The owners that have asked this node.
+    seekers: Contacts,
+}
+
+impl OwnerSearch {
+    pub(super) fn contacts(&self) -> impl Iterator<Item = NodeId> {
+        let all = self
+            .referrals
+            .mentions
+            .keys()
+            .chain(self.seekers.mentions.keys());
+        all.map(|it| it.1)
+    }
+
+    pub(super) const fn take_changed(&mut self) -> bool {
+        std::mem::replace(&mut self.referrals.is_changed, false)
+            | std::mem::replace(&mut self.seekers.is_changed, false)
+    }
+}
+
+/// The members in the view that are nearest to `taker` in the ring. They may include it, and this node.
+fn meeting_nodes(taker: NodeId, ctx: &Ctx<'_>) -> Vec<NodeId> {
+    let position = |node: &NodeId| u64::from_be_bytes(std::array::from_fn(|at| node.0[at]));
+    let members = ctx.gossip.members().filter(|it| {
+        let is_spared = it.node != taker && ctx.gossip.is_metered(&it.node);
+        it.state.is_live() && it.fixed.is_some_and(knows_v10) && !is_spared
+    });
+    let mut nodes: Vec<NodeId> = members.map(|it| it.node).collect();
+    nodes.sort_by_key(|node| {
+        position(node)
+            .wrapping_sub(position(&taker))
+            .cast_signed()
+            .unsigned_abs()
+    });
+    nodes.truncate(MEETING_NODES);
+    nodes
+}
 
 /// Whether a job's results could be replaced by those of other owners, or replace them.
 const fn has_open_result(job: &Job) -> bool {
@@ -34,22 +121,83 @@ impl Owner {
         }
     }
 
-    /// Asks the next few members of a partial view about the jobs that were retried or have changed their owners.
-    pub(in crate::owner) fn seek_owners_in_turn(&mut self, ctx: &Ctx<'_>) {
-        let is_due = |job: &&Job| {
-            let has_changed = job.term > FIRST_TERM || !job.former.is_empty() || job.generation > 0;
-            (has_open_result(job) && has_changed) || (may_run_twice(job) && job.actor == ctx.me)
-        };
-        let mut jobs = self.jobs.values().filter(is_due).peekable();
-        if ctx.gossip.sees_all() || jobs.peek().is_none() {
+    /// Continues the search for the other owners of the jobs that were retried or have changed their owners.
+    pub(in crate::owner) fn seek_owners(&mut self, ctx: &mut Ctx<'_>) {
+        let (search, audits, me) = (&mut self.replication.search, self.liveness.audits(), ctx.me);
+        search.referrals.expire(ctx.now);
+        search.seekers.expire(ctx.now);
+        if ctx.gossip.sees_all() {
             return;
         }
-        let mut nodes = ctx.members_in_turn(knows_v7, FANOUT, self.liveness.audits());
-        nodes.retain(|node| !ctx.gossip.is_metered(&ctx.me) && !ctx.gossip.is_metered(node));
-        for job in jobs {
-            for node in &nodes {
+        let jobs = self.jobs.values().filter(|job| {
+            let has_changed = job.term > FIRST_TERM || !job.former.is_empty() || job.generation > 0;
+            has_changed && (job.actor == me || job.state.is_over())
+        });
+        let takers: BTreeSet<NodeId> = jobs.clone().map(|job| job.taker).collect();
+        let turn = (audits / LOOKUP_AUDITS) as usize % takers.len().max(1);
+        search.taker = takers.into_iter().nth(turn);
+        let Some(taker) = search.taker else {
+            return;
+        };
+        let mut query = Versions::default();
+        query.taker = Some(taker);
+        for node in ctx.spare_metered(meeting_nodes(taker, ctx), audits) {
+            ctx.send(node, JobMessage::Versions(query.clone()));
+        }
+        let nodes = ctx.spare_metered(search.referrals.live(taker, ctx), audits);
+        for job in
+            jobs.filter(|job| job.taker == taker && (has_open_result(job) || may_run_twice(job)))
+        {
+            for node in nodes.iter().filter(|node| **node != me) {
                 self.replication.send_state(*node, job.id, None);
             }
         }
+    }
+
+    /// Answers another owner's search, or receives an answer. A false referral only causes a needless question.
+    pub(in crate::owner) fn on_owner_search(
+        &mut self,
+        from: NodeId,
+        message: &Versions,
+        ctx: &mut Ctx<'_>,
+    ) {
+        let search = &mut self.replication.search;
+        if let Some((taker, nodes)) = &message.referral
+            && search.taker == Some(*taker)
+        {
+            // Gossip requests the records of the others from the sender.
+            for node in nodes.iter().take(MAX_CONTACTS - 1).chain([&from]) {
+                search.referrals.insert(*taker, *node, ctx.now);
+            }
+        }
+        if let Some(taker) = message.taker {
+            let mut nodes = meeting_nodes(taker, ctx);
+            nodes.extend(search.seekers.live(taker, ctx));
+            search.seekers.insert(taker, from, ctx.now);
+            let mut reply = Versions::default();
+            reply.referral = Some((taker, nodes));
+            ctx.send(from, JobMessage::Versions(reply));
+            self.ensure_audit(ctx);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use crate::testing::{A, at};
+
+    #[test]
+    fn the_oldest_contacts_are_evicted_and_all_expire() {
+        let mut contacts = Contacts::default();
+        for number in 0..100 {
+            contacts.insert(A, NodeId([100 - number; 32]), at(number.into()));
+        }
+        assert_eq!(contacts.mentions.len(), MAX_CONTACTS);
+        assert_eq!(contacts.mentions.values().min(), Some(&at(36)));
+        contacts.is_changed = false;
+        contacts.expire(at(99) + CONTACT_TTL);
+        assert!(contacts.is_changed && contacts.mentions.is_empty());
     }
 }

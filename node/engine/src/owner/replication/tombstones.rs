@@ -93,7 +93,7 @@ impl Owner {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
-        tracing::debug!(job = %id, "another owner has closed the job");
+        tracing::info!(job = %id, "another owner has closed the job");
         let mut halts = Vec::new();
         for (index, task) in (0..).zip(&job.tasks) {
             if matches!(task.state, TaskState::Starting | TaskState::Running)

@@ -22,8 +22,6 @@ use crate::versions::knows_v7;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of members that get a report of current versions with each audit.
 const REPORT_FANOUT: usize = 4;
-/// Only one audit in this many reports over a metered link. It is prime, so that all members get their turn.
-const METERED_AUDITS: u32 = 31;
 /// Maximum number of members that are asked for the earlier job.
 const QUERY_FANOUT: usize = 64;
 
@@ -46,11 +44,8 @@ impl Owner {
         if current.is_empty() {
             return;
         }
-        let mut nodes = ctx.members_in_turn(knows_v7, REPORT_FANOUT, self.liveness.audits());
-        if !self.liveness.audits().is_multiple_of(METERED_AUDITS) {
-            nodes.retain(|node| !ctx.gossip.is_metered(&ctx.me) && !ctx.gossip.is_metered(node));
-        }
-        for node in nodes {
+        let nodes = ctx.members_in_turn(knows_v7, REPORT_FANOUT, self.liveness.audits());
+        for node in ctx.spare_metered(nodes, self.liveness.audits()) {
             for chunk in current.chunks(MAX_VERSIONS) {
                 ctx.send(node, JobMessage::Versions(Versions::report(chunk.to_vec())));
             }
