@@ -120,7 +120,8 @@ impl World {
                 // Suspect members count as live, because two machines behind NAT never hear from each other.
                 alive += 1;
             }
-            !whole || alive == count
+            // A dead member that is kept can take the last place in a view.
+            !whole || alive == count || !engine.gossip().has_all()
         })
     }
 

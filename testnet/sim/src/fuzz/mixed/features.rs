@@ -45,7 +45,7 @@ const BATCH: Kind = Kind::Setting("batch");
 
 #[rustfmt::skip]
 pub(super) const FEATURES: &[Feature] = &[
-    row(Kind::Cluster, 2, "large extra=63..68"),
+    row(Kind::Cluster, 2, "large extra=63..68 view=32..160"),
     row(Kind::Cluster, 40, "small NN"),
     row(Kind::Cluster, 30, "zones count=2..3"),
     row(Kind::Cluster, 25, "remote NN ms=5..200"),
