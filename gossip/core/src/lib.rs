@@ -319,6 +319,7 @@ impl Gossip {
     pub fn reach(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
         let now = self.begin_input(now);
         self.dial_now(now, node, out);
+        self.links.await_dial(&node);
     }
 
     /// Whether there is a link to `node`.

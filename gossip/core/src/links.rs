@@ -40,6 +40,8 @@ struct Peer {
     /// No exchange has found matching checksums since the link came up.
     fresh: bool,
     dialling: bool,
+    /// Whether a message of the engine waits for the dial.
+    is_awaited: bool,
     /// When a dial last failed since the last link.
     failed: Option<Time>,
     /// When a link last broke soon after coming up.
@@ -181,13 +183,19 @@ impl Links {
         let nodes = self.by_age.iter().map(|(_, node)| *node);
         nodes.into_iter().find(spare)
     }
+
+    pub(crate) fn await_dial(&mut self, node: &NodeId) {
+        if let Some(peer) = self.peers.get_mut(node) {
+            peer.is_awaited = peer.dialling;
+        }
+    }
 }
 
 impl Gossip {
     pub(crate) fn on_link_up(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
         let peer = self.links.peers.entry(node).or_default();
         let dialled = std::mem::take(&mut peer.dialling);
-        peer.failed = None;
+        (peer.failed, peer.is_awaited) = (None, false);
         self.detect.intermediaries.remove(&node);
         let first = peer.up.is_none();
         if first {
@@ -255,6 +263,7 @@ impl Gossip {
             return;
         }
         peer.failed = Some(now);
+        let is_awaited = std::mem::take(&mut peer.is_awaited);
         if self.needs_link(&node) {
             self.dial_later(now, node);
         } else {
@@ -262,7 +271,8 @@ impl Gossip {
         }
         if refused {
             self.on_refused(now, node, out);
-        } else {
+        } else if self.links.full || is_awaited {
+            // Not after every dial of a large cluster: the members that are asked would dial, fail and ask too.
             self.seek_intermediary(now, node, out);
         }
     }

@@ -38,8 +38,7 @@ impl Gossip {
 
     /// Asks who reaches a member after a dial has failed.
     pub(crate) fn seek_intermediary(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
-        if (self.links.full || self.works_with(&node))
-            && self.view.state(&node) == Some(MemberState::Alive)
+        if self.view.state(&node) == Some(MemberState::Alive)
             && self.needs_indirect_probe(now, &node)
         {
             self.send_ping_reqs(now, node, out);
