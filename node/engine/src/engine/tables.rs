@@ -55,7 +55,7 @@ impl Kind {
 pub(super) struct Comparisons {
     /// Linked peers that get the checksums as soon as their version is known.
     pub(super) new_peers: BTreeSet<NodeId>,
-    /// `None` while all tables are empty.
+    /// `None` while all tables of an unmetered node are empty.
     pub(super) next: Option<Time>,
     rounds: u32,
 }
@@ -85,7 +85,9 @@ impl Engine {
 
     /// Sends the checksums that are due.
     pub(super) fn compare_tables(&mut self, now: Time, fx: &mut Effects) {
-        if !Kind::ALL.iter().any(|kind| self.has_rows(*kind)) {
+        let is_metered = starling_gossip::is_metered(self.gossip.my_fixed());
+        let mut asks_for_all = false;
+        if !is_metered && !Kind::ALL.iter().any(|kind| self.has_rows(*kind)) {
             self.comparisons = Comparisons::default();
             return;
         }
@@ -102,8 +104,7 @@ impl Engine {
                 (state.rounds + 1) % METERED_ROUNDS,
             );
             self.projects.expire(now);
-            let is_free =
-                |peer: &NodeId| !gossip.is_metered(peer) && !gossip.is_metered(&gossip.me());
+            let is_free = |peer: &NodeId| !gossip.is_metered(peer) && !is_metered;
             let linked = gossip
                 .members()
                 .filter(|it| it.linked && it.node != gossip.me())
@@ -114,7 +115,9 @@ impl Engine {
                     .choose(&mut self.rng),
             );
             let is_admin = |peer: &NodeId| gossip.roster().is_admin(peer);
-            if state.rounds == 0 && gossip.is_metered(&gossip.me()) && !peers.iter().any(is_admin) {
+            // Peers seldom choose a metered node, so it also asks for the tables of which it has no row.
+            asks_for_all = state.rounds == 0 && is_metered;
+            if asks_for_all && !peers.iter().any(is_admin) {
                 // A worker supplies only its own rows, and the next comparison is far off.
                 let admins = gossip
                     .live()
@@ -128,7 +131,7 @@ impl Engine {
             .collect::<Vec<_>>()
         {
             for kind in Kind::ALL {
-                if kind.since() <= protocol && self.has_rows(kind) {
+                if kind.since() <= protocol && (asks_for_all || self.has_rows(kind)) {
                     let message = self.checksum(kind, false);
                     self.split(now, fx).2.send(peer, message);
                 }
