@@ -1,6 +1,7 @@
 //! Deleting the records of finished jobs: after their retention time, or earlier to make space.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use starling_wire::jobs::JobMessage;
 use starling_wire::{JobId, NodeId};
@@ -10,6 +11,9 @@ use crate::context::Ctx;
 use crate::job::Job;
 use crate::owner::Owner;
 use crate::owner::timers::Timer;
+
+/// Interval at which to check whether the announcer of an expired result has returned.
+const ANNOUNCER_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Owner {
     /// The finished jobs that may be deleted early: this node acts for them, and their end was announced.
@@ -48,12 +52,24 @@ impl Owner {
         }
         let is_unannounced =
             |job: &Job| job.actor == ctx.me && job.completion.announcer().is_none();
+        // An absent announcer may have failed before it announced the end. It gets one more period to return.
+        let awaits_announcer = |job: &Job| {
+            job.completion
+                .announcer()
+                .is_some_and(|node| !ctx.is_alive(&node))
+                && ctx.now < retained_until(job, ctx) + ctx.config.retention
+        };
         if job.is_some_and(is_unannounced)
             || self.workloads.is_predecessor(id, &self.jobs)
             || self.is_recent_run(id)
         {
             let again = ctx.now + ctx.config.retention;
             self.timers.set(again, Timer::Retention(id));
+        } else if job.is_some_and(awaits_announcer) {
+            self.timers.set(
+                ctx.now + ANNOUNCER_INTERVAL.min(ctx.config.retention),
+                Timer::Retention(id),
+            );
         } else {
             self.retire(id, ctx);
         }
