@@ -28,6 +28,8 @@ pub(super) struct Submitted {
     pub(super) commands: BTreeSet<String>,
     /// Whether the last acknowledged command was a stop.
     pub(super) is_stopped: bool,
+    /// Whether the first submit was answered with an error.
+    pub(super) was_refused: bool,
     /// The last acknowledged commands that set the count and `is_stopped`. Replies can overtake each other.
     last_scale: RequestId,
     last_switch: RequestId,
@@ -193,6 +195,11 @@ impl<'a> Run<'a> {
                 continue;
             };
             self.world.remark(&format!("reply to {step}: {reply:?}"));
+            if step.kind() == Some(Kind::Job)
+                && let Some(submitted) = step.job.and_then(|number| self.jobs.get_mut(&number))
+            {
+                submitted.was_refused = reply.is_err();
+            }
             let Ok(reply) = reply else { continue };
             if step.kind() == Some(Kind::Operation) {
                 self.activate(step);

@@ -40,6 +40,12 @@ const OPEN: &[OpenFault] = &[
         symptom: "",
         features: &["scale stop", "update bad-update"],
     },
+    OpenFault {
+        description: "the withdrawal of a failed submit stops a later update",
+        oracle: "replicas",
+        symptom: "was first refused, and has 0 replicas",
+        features: &["update", "disk-full"],
+    },
     // Volumes under combined faults.
     OpenFault {
         description: "a restored home ignores newer copies",

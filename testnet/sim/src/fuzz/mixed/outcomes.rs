@@ -95,7 +95,12 @@ impl Run<'_> {
 
     fn compare_count(&self, job: &Submitted, counts: &BTreeSet<u32>) -> Verdict {
         let running = self.processes_of(job).count() as u32;
-        let problem = format!("has {running} replicas instead of {counts:?}");
+        let refused = if job.was_refused {
+            "was first refused, and "
+        } else {
+            ""
+        };
+        let problem = format!("{refused}has {running} replicas instead of {counts:?}");
         match counts.last() {
             _ if counts.contains(&running) => Verdict::Holds,
             Some(most) if running < *most => self.lacks(job, problem),
