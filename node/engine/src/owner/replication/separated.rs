@@ -83,15 +83,14 @@ impl OwnerSearch {
 
 /// The members in the view that are nearest to `taker` in the ring. They may include it, and this node.
 fn meeting_nodes(taker: NodeId, ctx: &Ctx<'_>) -> Vec<NodeId> {
-    let position = |node: &NodeId| u64::from_be_bytes(std::array::from_fn(|at| node.0[at]));
     let members = ctx.gossip.members().filter(|it| {
         let is_spared = it.node != taker && ctx.gossip.is_metered(&it.node);
         it.state.is_live() && it.fixed.is_some_and(knows_v10) && !is_spared
     });
     let mut nodes: Vec<NodeId> = members.map(|it| it.node).collect();
     nodes.sort_by_key(|node| {
-        position(node)
-            .wrapping_sub(position(&taker))
+        node.head()
+            .wrapping_sub(taker.head())
             .cast_signed()
             .unsigned_abs()
     });
