@@ -376,6 +376,12 @@ impl Engine {
         self.owner.update_reason(job)
     }
 
+    /// Whether a job should run on each node, but the cluster has outgrown this node's view.
+    #[doc(hidden)]
+    pub fn may_miss_nodes(&self, job: &Job) -> bool {
+        crate::groups::may_miss_nodes(&job.spec, self.gossip())
+    }
+
     /// Number of nodes known to have stored a job's record. It is most accurate on the acting owner.
     pub fn copies(&self, job: &Job) -> u32 {
         let alive = |node: &NodeId| self.gossip.state(node).is_some_and(MemberState::is_live);

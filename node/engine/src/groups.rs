@@ -17,7 +17,7 @@ use std::time::Duration;
 use starling_gossip::{Gossip, Member, MemberState};
 use starling_wire::ids::rendezvous;
 use starling_wire::sharing::Preemptible;
-use starling_wire::{NodeId, Time};
+use starling_wire::{JobSpec, NodeId, Time};
 
 use crate::versions::{knows_v2, knows_v5};
 
@@ -44,6 +44,12 @@ pub(crate) const fn is_one_group(gossip: &Gossip) -> bool {
 /// Whether there are several groups and the view may lack members: it is full, or still growing.
 pub(crate) fn view_is_partial(gossip: &Gossip) -> bool {
     !is_one_group(gossip) && !gossip.is_complete()
+}
+
+/// Whether a job should run on each node, but the view cannot hold them all.
+pub(crate) fn may_miss_nodes(spec: &JobSpec, gossip: &Gossip) -> bool {
+    !gossip.has_all()
+        && (spec.sharing.each_node || spec.schedule.as_ref().is_some_and(|it| it.each_node))
 }
 
 /// Scouts that have rejected this node, and when.

@@ -47,6 +47,15 @@ pub(crate) fn of(engine: &Engine, job: &Job, summary: &JobSummary, dates: Dates)
             None => tasks.batch(summary),
         },
     };
+    let (state, reason) = match state {
+        JobCondition::Healthy | JobCondition::Starting | JobCondition::Scheduled
+            if engine.may_miss_nodes(job) =>
+        {
+            let reason = "the cluster is too large for `each-node`, so some nodes may have no task; set `count` instead";
+            (JobCondition::Degraded, Some(reason.to_owned()))
+        }
+        _ => (state, reason),
+    };
     let mut health = JobHealth::new(state, replicas, reason);
     health.ended_at_ms = job.finished.map(|at| dates.millis(at));
     health
@@ -302,5 +311,59 @@ impl<'a> Tasks<'a> {
             (None, TaskState::Running) => format!("task {index}{place} is not ready"),
             (None, _) => format!("task {index} is starting{place}"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_placement::Capability;
+    use starling_sim::sim::{Options, World};
+    use starling_wire::{JobSpec, Schedule};
+
+    use super::*;
+
+    #[test]
+    fn jobs_on_each_node_are_degraded_once_the_cluster_outgrows_a_view() {
+        let mut options = Options::new(30);
+        let gossip = &mut options.config.gossip;
+        (gossip.view_limit, gossip.link_limit, gossip.ring_links) = (24, 12, 4);
+        let Capability { label, value, .. } = Capability::SHARING;
+        for machine in &mut options.machines {
+            machine.labels.push((label.into(), value.into()));
+        }
+        let mut world = World::new(0, options);
+        let nodes = world.nodes();
+        world.cut(&nodes[..10], &nodes[10..]);
+        world.run_for(Duration::from_secs(30));
+
+        let spec = |name: &str| JobSpec {
+            name: name.into(),
+            command: ["sim", "3600000", "0"].map(Into::into).into(),
+            count: 1,
+            attempts: 1,
+            ..JobSpec::default()
+        };
+        let (mut agent, mut backup, mut web) = (spec("agent"), spec("backup"), spec("web"));
+        (agent.restart, agent.sharing.each_node) = (Restart::Always, true);
+        web.restart = Restart::Always;
+        backup.schedule = Some(Box::new(Schedule {
+            pattern: "0 3 * * *".into(),
+            time_zone: "UTC".into(),
+            late_ms: 30_000,
+            each_node: true,
+            ..Schedule::default()
+        }));
+        let jobs = [agent, backup, web].map(|spec| world.submit(nodes[0], spec).unwrap());
+        let conditions = |world: &mut World| {
+            world.run_for(Duration::from_secs(120));
+            let engine = world.engine(nodes[0]).unwrap();
+            jobs.map(|id| {
+                let summary = views::summary(engine, engine.job(id).unwrap(), Dates::default());
+                summary.health.unwrap().state.to_string()
+            })
+        };
+        assert_eq!(conditions(&mut world), ["healthy", "scheduled", "healthy"]);
+        world.heal();
+        assert_eq!(conditions(&mut world), ["degraded", "degraded", "healthy"]);
     }
 }

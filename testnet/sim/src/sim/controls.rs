@@ -174,7 +174,7 @@ impl World {
         assert!(self.violations.is_empty(), "{}", self.violations.join("\n"));
     }
 
-    pub(super) const fn view_limit(&self) -> usize {
+    pub(crate) const fn view_limit(&self) -> usize {
         self.config.gossip.view_limit
     }
 

@@ -12,7 +12,7 @@ use super::schedule::agreed_date;
 use crate::context::Ctx;
 use crate::demand::need_of;
 use crate::effect::{CommandError, Effect, Event, EventKind, NearMiss};
-use crate::groups::view_is_partial;
+use crate::groups::{may_miss_nodes, view_is_partial};
 use crate::input::RequestId;
 use crate::invariant::invariant;
 use crate::job::Job;
@@ -292,11 +292,9 @@ fn check_quota(spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), SpecError> {
     ))
 }
 
-/// Refuses a new job for each node if the view cannot hold all nodes. It would appear complete, but run only on some.
+/// Refuses a new job for each node if the view cannot hold all nodes. An existing one can still be updated.
 fn check_each_node(spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), SpecError> {
-    let is_on_each =
-        spec.sharing.each_node || spec.schedule.as_ref().is_some_and(|it| it.each_node);
-    if !is_on_each || spec.replaces.is_some() || ctx.gossip.has_all() {
+    if spec.replaces.is_some() || !may_miss_nodes(spec, ctx.gossip) {
         return Ok(());
     }
     let problem = format!(

@@ -89,14 +89,8 @@ impl Plan {
         let mut options = Options::new(slots.len());
         options.acquaintances = if self.uses("large") { 8 } else { 16 * count };
         if let Some(view) = self.setting("large", "view") {
-            // A view that is half full counts as partial. With a full one, `each-node` is refused.
-            let least = if self.uses("each-node") {
-                count * 3 / 2
-            } else {
-                0
-            };
             let gossip = &mut options.config.gossip;
-            gossip.view_limit = least.max(view as usize);
+            gossip.view_limit = view as usize;
             gossip.link_limit = gossip.link_limit.min(gossip.view_limit / 2);
         }
         options.config.retention = Duration::from_secs(600);

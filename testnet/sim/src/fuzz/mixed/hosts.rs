@@ -79,6 +79,18 @@ impl Run<'_> {
         {
             return Some("half of the lease's owners were destroyed");
         }
+        let is_flagged = |(node, it): (_, &starling_engine::Job)| {
+            it.actor == node
+                && self
+                    .world
+                    .engine(node)
+                    .is_some_and(|engine| engine.may_miss_nodes(it))
+        };
+        if self.world.nodes().len() >= self.world.view_limit()
+            && self.records(job.number).any(is_flagged)
+        {
+            return Some("the cluster has outgrown `each-node`, and the job's status says so");
+        }
         let is_released = self.history.started.contains_key(&job.number)
             && spec.schedule.is_none()
             && !job.commands.contains("start");
