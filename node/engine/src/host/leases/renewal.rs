@@ -66,12 +66,14 @@ impl Host {
     }
 
     /// Returns placements to a reachable owner whose majority may be lost for good. It places them again when it has one.
+    /// An unreachable owner gets the retention time to return.
     fn end_long_waits(&mut self, ctx: &mut Ctx<'_>) {
         let is_overdue = |task: &TaskId| {
             self.held.get(task).is_some_and(|held| {
                 *held.stage() == Stage::Leasing
                     && ctx.now.since(held.since) >= ctx.config.lease * MAX_WAIT
-                    && ctx.is_alive(&held.owner())
+                    && (ctx.is_alive(&held.owner())
+                        || ctx.now.since(held.since) >= ctx.config.retention)
             })
         };
         let overdue = self.leases.held.keys().copied().filter(is_overdue);
