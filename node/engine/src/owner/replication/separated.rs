@@ -55,7 +55,7 @@ impl Contacts {
     }
 }
 
-/// This node's part in the searches of a cluster with partial views.
+/// This node's part in the searches.
 #[derive(Default)]
 pub(super) struct OwnerSearch {
     /// The taker whose jobs this node has last asked about.
@@ -63,6 +63,8 @@ pub(super) struct OwnerSearch {
     referrals: Contacts,
     /// The owners that have asked this node.
     seekers: Contacts,
+    /// The members that have recently joined or returned, and when.
+    arrivals: BTreeMap<NodeId, Time>,
 }
 
 impl OwnerSearch {
@@ -112,6 +114,9 @@ impl Owner {
     /// Asks a node that has returned. A partial view changes too often to ask every new member.
     pub(super) fn seek_owners_at(&mut self, node: NodeId, ctx: &Ctx<'_>) {
         if node != ctx.me && (ctx.gossip.sees_all() || self.replication.co_owners.contains(&node)) {
+            if self.jobs.values().any(|job| !job.state.is_over()) {
+                self.replication.search.arrivals.insert(node, ctx.now);
+            }
             let is_due =
                 |job: &&Job| has_open_result(job) || (may_run_twice(job) && !job.lists(&node));
             for job in self.jobs.values().filter(is_due) {
@@ -120,8 +125,26 @@ impl Owner {
         }
     }
 
+    /// Announces jobs to recent arrivals, which may host tasks of other owners that are all gone. The delay lets live
+    /// owners merge first, and lets hosts detect the dead ones.
+    fn seek_hosts(&mut self, ctx: &mut Ctx<'_>) {
+        let arrivals = &mut self.replication.search.arrivals;
+        let due = arrivals.extract_if(.., |_, at| ctx.now.since(*at) >= ctx.config.replace_owner);
+        let nodes: Vec<NodeId> = due.map(|it| it.0).filter(|it| ctx.is_alive(it)).collect();
+        for node in nodes {
+            let jobs = self.jobs.values().filter(|job| {
+                let has_lost_owner =
+                    !job.former.is_empty() || !job.owners.iter().all(|it| ctx.is_alive(it));
+                job.actor == ctx.me && !job.state.is_over() && has_lost_owner
+            });
+            let jobs: Vec<_> = jobs.map(|job| job.id).collect();
+            self.announce_to(node, jobs.into_iter(), ctx);
+        }
+    }
+
     /// Continues the search for the other owners of the jobs that were retried or have changed their owners.
     pub(in crate::owner) fn seek_owners(&mut self, ctx: &mut Ctx<'_>) {
+        self.seek_hosts(ctx);
         let (search, audits, me) = (&mut self.replication.search, self.liveness.audits(), ctx.me);
         search.referrals.expire(ctx.now);
         search.seekers.expire(ctx.now);
