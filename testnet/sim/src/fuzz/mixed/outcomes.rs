@@ -38,7 +38,12 @@ impl Run<'_> {
         };
         let is_stored = |id: &JobId| self.world.live().any(|machine| machine.stores(*id));
         let is_lost = self.may_be_lost(job) && !job.ids.iter().all(|(id, _)| is_stored(id));
-        let can_own = |it: &&Machine| it.fixed.protocol >= 8 || !job.spec.sharing.is_specified();
+        let can_own = |it: &&Machine| {
+            it.engine
+                .as_ref()
+                .is_some_and(|it| it.gossip().my_fixed().protocol >= 8)
+                || !job.spec.sharing.is_specified()
+        };
         let lacks_quorum = job.ids.len() > 1
             && self.destroyed.len() > 1
             && self.world.live().filter(can_own).count() == 1;
