@@ -258,7 +258,9 @@ impl Owner {
             self.timers.set(until, Timer::Retention(id));
         }
         let owners = job.owners.clone();
-        if acts && (stops || was_stopped || over || !merged.changed.is_empty()) {
+        // A former owner deletes its record once any owner has it.
+        let forwards = acts || !owners.contains(&from);
+        if forwards && (stops || was_stopped || over || !merged.changed.is_empty()) {
             for other in owners.iter().filter(|node| ![ctx.me, from].contains(node)) {
                 self.replication.send_state(*other, id, None);
                 for index in &merged.changed {
