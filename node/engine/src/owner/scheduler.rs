@@ -33,6 +33,7 @@ use starling_wire::{JobId, NodeId, TaskId, Time};
 use super::Owner;
 use super::jobs::Jobs;
 use super::timers::{Timer, Timers};
+use super::workloads::moves::Moves;
 use crate::context::Ctx;
 use crate::counters::Counters;
 use crate::demand::asks_hosts;
@@ -100,10 +101,11 @@ impl Default for Scheduler {
 
 /// The scheduler together with the shared state that it needs to search, probe and claim.
 ///
-/// It has no access to the owner's other parts.
+/// It cannot change the owner's other parts.
 pub(super) struct Placer<'a> {
     scheduler: &'a mut Scheduler,
     jobs: &'a mut Jobs,
+    moves: &'a Moves,
     timers: &'a mut Timers,
     counters: &'a mut Counters,
     partitions: &'a mut PartitionLog,
@@ -114,6 +116,7 @@ impl Owner {
         Placer {
             scheduler: &mut self.scheduler,
             jobs: &mut self.jobs,
+            moves: self.workloads.moves(),
             timers: &mut self.timers,
             counters: &mut self.counters,
             partitions: self.liveness.partitions_mut(),

@@ -46,6 +46,10 @@ pub(super) struct Workloads {
 }
 
 impl Workloads {
+    pub(super) const fn moves(&self) -> &Moves {
+        &self.moves
+    }
+
     /// Registers a job whose record is new on this node.
     pub(super) fn add_job(&mut self, job: &Job) {
         self.updates.insert(job);

@@ -54,8 +54,9 @@ impl Placer<'_> {
             replicas.filter(|(_, task)| task.state == TaskState::Pending && task.epoch != 0)
         {
             let is_queued = entry.is_some_and(|entry| entry.contains(index));
+            let is_delayed = task.pauses_until.is_some_and(|until| until >= now);
             returning +=
-                u32::from(is_queued || task.pauses_until.is_some_and(|until| until >= now));
+                u32::from(is_queued || is_delayed || self.moves.is_vacating(job.task_id(index)));
             queued -= u32::from(is_queued);
         }
         let inherited = self

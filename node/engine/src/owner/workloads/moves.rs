@@ -120,7 +120,7 @@ enum Replacement {
 
 /// The moves in progress, at most one for each task.
 #[derive(Debug, Default)]
-pub(super) struct Moves {
+pub(in crate::owner) struct Moves {
     all: BTreeMap<TaskId, Move>,
 }
 
@@ -132,6 +132,11 @@ impl Moves {
 
     pub(super) fn contains(&self, id: TaskId) -> bool {
         self.all.contains_key(&id)
+    }
+
+    /// Whether the old placement of a task has not ended yet.
+    pub(in crate::owner) fn is_vacating(&self, id: TaskId) -> bool {
+        self.all.get(&id).is_some_and(|it| it.stage != Stage::Ended)
     }
 
     pub(super) fn has_job(&self, job: JobId) -> bool {
