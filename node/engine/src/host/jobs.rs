@@ -30,7 +30,7 @@ pub(super) struct JobEntry {
     pub(super) spec: Option<Arc<JobSpec>>,
     /// Number of allocations.
     pub(super) count: u32,
-    /// When its reports were last redirected because they went unanswered.
+    /// When its reports were last sent to an owner that is not known to act.
     pub(super) redirected: Time,
 }
 
@@ -142,7 +142,7 @@ impl HostedJobs {
         }
     }
 
-    /// Records that a job's reports were redirected because they went unanswered.
+    /// Records that a job's reports go to an owner that is not known to act.
     pub(super) fn note_redirect(&mut self, job: JobId, now: Time) {
         if let Some(entry) = self.jobs.get_mut(&job) {
             entry.redirected = now;

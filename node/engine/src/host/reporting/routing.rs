@@ -68,7 +68,13 @@ impl Host {
                 // knows where they must go.
                 // If all owners of the later term are gone, only this one can learn of the tasks.
                 let is_abandoned = !entry.owners.iter().any(|owner| ctx.is_alive(owner));
-                if (is_abandoned || (is_asked && item.actor != from)) && ctx.is_alive(&item.actor) {
+                // Until a handover has reached the new owner, each of the two names the other.
+                let is_repeated = is_asked && ctx.now < entry.redirected + ctx.config.resend;
+                if (is_abandoned || (is_asked && item.actor != from))
+                    && !is_repeated
+                    && ctx.is_alive(&item.actor)
+                {
+                    self.jobs.note_redirect(item.job, ctx.now);
                     self.route_to(item.job, item.actor);
                 }
                 continue;
