@@ -156,7 +156,10 @@ impl Placer<'_> {
         let (own, unused) = (job.spec.amounts(1), self.unused(project, quota));
         let tasks = |left: &Amounts| u32::try_from(left.times(&own)).unwrap_or(u32::MAX);
         let returning = tasks(&unused).min(self.unplaced(job, ctx.now).returning);
-        let left = self.left_for(job, quota, (unused, &own), ctx);
+        let mut left = self.left_for(job, quota, (unused, &own), ctx);
+        // Their old placements may be larger than a new one.
+        left.add(&quota.map(|name, _| own.get(name)), returning.into());
+        left.subtract(&job.kept_for(returning), 1);
         tasks(&self.within_quota(project, quota, &left)).max(returning)
     }
 
@@ -185,7 +188,8 @@ impl Placer<'_> {
                 true => (unplaced.new / size).min(1),
                 false => 0,
             };
-            left.subtract(&unit, u64::from(unplaced.returning) + u64::from(new));
+            left.subtract(&other.kept_for(unplaced.returning), 1);
+            left.subtract(&unit, new.into());
         }
         left
     }
