@@ -316,7 +316,7 @@ impl<'a> Tasks<'a> {
 
 #[cfg(test)]
 mod tests {
-    use starling_placement::Capability;
+    use starling_placement::{Capability, Resources};
     use starling_sim::sim::{Options, World};
     use starling_wire::{JobSpec, Schedule};
 
@@ -341,6 +341,10 @@ mod tests {
             command: ["sim", "3600000", "0"].map(Into::into).into(),
             count: 1,
             attempts: 1,
+            need: Resources {
+                cpu: 100,
+                ..Resources::default()
+            },
             ..JobSpec::default()
         };
         let (mut agent, mut backup, mut web) = (spec("agent"), spec("backup"), spec("web"));

@@ -89,7 +89,7 @@ impl Run<'_> {
         if self.world.nodes().len() >= self.world.view_limit()
             && self.records(job.number).any(is_flagged)
         {
-            return Some("the cluster has outgrown `each-node`, and the job's status says so");
+            return Some("the cluster has outgrown `each-node`, and the job is shown as degraded");
         }
         let is_released = self.history.started.contains_key(&job.number)
             && spec.schedule.is_none()
