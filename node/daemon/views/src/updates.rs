@@ -78,6 +78,7 @@ pub(crate) fn waits_for(engine: &Engine, job: &Job) -> Option<String> {
     let is_automatic = job.spec.sizing.count.is_some() && job.spec.sizing.pinned.is_none();
     (placed >= quota).then(|| match job.is_updating() {
         true => "its turn in the rolling update".to_owned(),
+        false if job.spec.sharing.each_node => "another node that accepts its tasks".to_owned(),
         false if is_automatic => "more load; the target does not need this task".to_owned(),
         false => "a replica slot; an update or a scale-down has left none for this task".to_owned(),
     })
