@@ -40,6 +40,8 @@ pub enum Exclusion {
     AnonymousVolumes,
     #[error("its framework has declined the node")]
     Declined,
+    #[error("one of its tasks is being moved off the node")]
+    Vacated,
     #[error("node has refused tasks although it reported free capacity")]
     Distrusted,
     #[error("node's Starling version is too old")]

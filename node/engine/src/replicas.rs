@@ -34,6 +34,7 @@ pub(crate) fn takes_connections(spec: &JobSpec) -> bool {
         || spec.ready.is_some()
         || spec.is_published()
         || !spec.proxy_protocol.is_empty()
+        || spec.has_dynamic_port()
         || !spec.reserved_ports().is_empty()
 }
 

@@ -86,7 +86,7 @@ impl Drain {
     }
 
     /// When the remaining tasks are evicted, if this node is being emptied.
-    fn eviction_time(&self) -> Option<Time> {
+    pub(super) fn eviction_time(&self) -> Option<Time> {
         let leave = self.leave.map(|leave| leave.evict_at);
         leave.into_iter().chain(self.deadline).min()
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha12Rng;
 use starling_engine::{Command, CommandError, JobState, Target};
-use starling_placement::Resources;
-use starling_sim::sim::World;
+use starling_placement::{Capability, Resources};
+use starling_sim::sim::{Options, World};
 use starling_wire::job::Partition;
 use starling_wire::jobs::JobMessage;
 use starling_wire::replicas::{JobReplica, TaskReplica};
@@ -150,6 +150,42 @@ fn a_drain_or_shutdown_starts_each_replacement_before_it_stops_a_replica() {
         assert_eq!(world.engine(nodes[0]).is_none(), seed % 2 == 1);
         assert_eq!(acting_job(&world, job).unwrap().counts.running, 3);
     }
+}
+
+#[test]
+fn a_replacement_is_not_claimed_on_a_node_that_has_just_begun_to_drain() {
+    for seed in 0..60 {
+        let (mut world, nodes) = formed(seed, 3);
+        let job = world
+            .submit(nodes[0], service(3, Order::Automatic))
+            .unwrap();
+        assert!(world.run_until(30 * SECOND, |w| serving(w, job).len() == 3));
+        let host = nodes[seed as usize % 3];
+        if running(&world, job).contains(&host) {
+            drain(&mut world, host, Some(HOUR));
+            assert_eq!(watch_move(&mut world, job, host, 3).0, 3, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn connections_to_a_dynamic_port_get_time_to_finish() {
+    let mut options = Options::new(2);
+    let Capability { label, value, .. } = Capability::DYNAMIC_PORTS;
+    for machine in &mut options.machines {
+        machine.labels.push((label.into(), value.into()));
+    }
+    let mut world = World::new(0, options);
+    assert!(world.run_until(10 * SECOND, World::is_formed));
+    let nodes = world.nodes();
+    let spec = JobSpec {
+        expose: vec![0],
+        ready: None,
+        ..service(1, Order::Automatic)
+    };
+    let job = on_first(&mut world, &nodes, spec);
+    drain(&mut world, nodes[0], Some(HOUR));
+    assert_eq!(watch_move(&mut world, job, nodes[0], 1), (1, 2));
 }
 
 #[test]

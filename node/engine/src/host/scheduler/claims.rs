@@ -187,6 +187,10 @@ impl Host {
             if !owned || held.epoch > epoch || self.is_outranked(owner, task, ctx) {
                 return Err(Refusal::Stale);
             }
+            if self.drain.eviction_time().is_some() {
+                // The claim may be for its replacement, from an owner that has not seen the drain yet.
+                return Err(Refusal::Draining);
+            }
             // An older instance is still here. It is stopped, and the new one is placed elsewhere.
             if !held.is_finished() {
                 self.stop(task, Outcome::Evicted, ctx);

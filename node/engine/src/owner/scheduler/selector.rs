@@ -18,6 +18,7 @@ use crate::demand::need_of;
 use crate::job::Job;
 use crate::owner::Owner;
 use crate::owner::jobs::Jobs;
+use crate::owner::workloads::moves::Moves;
 use crate::owner::zones::Spread;
 
 /// The selection of nodes for one job at one instant.
@@ -25,6 +26,7 @@ pub(super) struct Selector<'a> {
     job: &'a Job,
     scheduler: &'a Scheduler,
     jobs: &'a Jobs,
+    moves: &'a Moves,
     gossip: &'a Gossip,
     now: Time,
     purpose: Purpose,
@@ -46,6 +48,7 @@ impl Placer<'_> {
             job,
             scheduler: self.scheduler,
             jobs: self.jobs,
+            moves: self.moves,
             gossip: ctx.gossip,
             now: ctx.now,
             purpose,
@@ -70,6 +73,7 @@ impl Owner {
             job,
             scheduler: &self.scheduler,
             jobs: &self.jobs,
+            moves: self.workloads.moves(),
             gossip,
             now: gossip.now(),
             purpose,
@@ -217,6 +221,7 @@ impl<'a> Selector<'a> {
             }
             Binding::Apart(_) => Exclusion::NoVolumes,
             _ if lacks_data => Exclusion::AnonymousVolumes,
+            _ if self.moves.awaits_replacement(self.job, node) => Exclusion::Vacated,
             _ if self.job.batch.avoids(node, self.now) => Exclusion::Declined,
             _ if !self.scheduler.distrusted.trusts(node, self.now) => Exclusion::Distrusted,
             _ => Exclusion::Unfit(Miss::Port(

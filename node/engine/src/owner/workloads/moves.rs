@@ -139,6 +139,16 @@ impl Moves {
         self.all.get(&id).is_some_and(|it| it.stage != Stage::Ended)
     }
 
+    /// Whether a placement on `node` waits for its replacement to be placed. A claim there would stop it.
+    pub(in crate::owner) fn awaits_replacement(&self, job: &Job, node: &NodeId) -> bool {
+        self.of_job(job.id).any(|(id, it)| {
+            (it.node, it.stage) == (*node, Stage::Serving)
+                && job
+                    .task(id.index)
+                    .is_some_and(|task| task.state == TaskState::Pending)
+        })
+    }
+
     pub(super) fn has_job(&self, job: JobId) -> bool {
         self.of_job(job).next().is_some()
     }
@@ -311,7 +321,6 @@ impl Owner {
             .task(id.index)
             .and_then(|task| Some(Move::new(task.node?, task, reason, ctx.now)));
         if let Some(mut entry) = entry {
-            // A claim on the same node would stop the old placement.
             job.note_moved_off(entry.node, ctx.now);
             job.asks_hosts = true;
             if reason == MoveReason::Straggling {
