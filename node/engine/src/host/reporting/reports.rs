@@ -264,12 +264,16 @@ impl Host {
         let mut lost = Vec::new();
         for (task, epoch) in tasks.into_iter().take(MAX_TASKS) {
             let owned = self.is_owner(from, task);
+            let is_obeyed = !self.is_outranked(from, task, ctx);
             let sibling = self.held.of_job(task.job).next();
             let is_outranked =
                 sibling.is_some_and(|(other, _)| self.is_outranked(from, *other, ctx));
             match self.current(task, epoch) {
                 Some(held) if owned => {
-                    held.delivery.note_audit(ctx.now);
+                    // Otherwise the preceding owner gets a report soon, and redirects this host if it no longer acts.
+                    if is_obeyed {
+                        held.delivery.note_audit(ctx.now);
+                    }
                     self.reporting.queue(from, task);
                 }
                 Some(_) => {}
