@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use serde::Serialize;
 use starling_api::text::report;
 use starling_api::{Client, JobDetail, JobRequest, NodeView, Target, TaskState};
@@ -152,6 +153,8 @@ struct Bench<'a> {
     limit: Duration,
     /// Jobs that may still be running.
     open: Vec<String>,
+    /// The submit in progress. It outlives an interrupt, because its job may already run.
+    submitting: Option<BoxFuture<'a, Result<String, CliError>>>,
 }
 
 impl<'a> Bench<'a> {
@@ -188,6 +191,7 @@ impl<'a> Bench<'a> {
             calibration,
             limit: Duration::from_secs(args.limit),
             open: Vec::new(),
+            submitting: None,
         })
     }
 
@@ -326,7 +330,11 @@ impl<'a> Bench<'a> {
     }
 
     async fn submit(&mut self, request: &JobRequest) -> Result<String, CliError> {
-        let job = self.client.submit(request).await?.job;
+        let (client, request) = (self.client, request.clone());
+        let submit = async move { Ok(client.submit(&request).await?.job) };
+        let reply = self.submitting.insert(submit.boxed()).await;
+        self.submitting = None;
+        let job = reply?;
         self.open.push(job.clone());
         Ok(job)
     }
@@ -371,7 +379,8 @@ impl<'a> Bench<'a> {
 
     /// Stops all remaining jobs.
     async fn clear(&mut self) -> Result<(), CliError> {
-        let mut outcome = Ok(());
+        let reply = OptionFuture::from(self.submitting.take()).await;
+        let mut outcome = reply.transpose().map(|job| self.open.extend(job));
         for job in self.open.clone() {
             let ended = self.end(&job).await;
             outcome = outcome.and(ended);
