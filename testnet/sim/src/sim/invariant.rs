@@ -120,7 +120,7 @@ impl World {
                 // Suspect members count as live, because two machines behind NAT never hear from each other.
                 alive += 1;
             }
-            // A stopped member that is kept can take the place of a running one.
+            // Entries of stopped members count towards the view limit.
             let is_stopped = |node| self.machines.find(&node).is_none_or(|at| !up[at as usize]);
             let stopped = engine.gossip().members().filter(|it| is_stopped(it.node));
             !whole || alive == count || alive + stopped.count() >= self.view_limit()
