@@ -60,6 +60,8 @@ impl Reading {
 pub(super) struct Inflow {
     /// The last report of each node, and its time.
     sources: BTreeMap<NodeId, (RequestCounts, Time)>,
+    /// The sum of counts that each node had before its last restart, and when the restart was noticed.
+    restarts: BTreeMap<NodeId, (u64, Time)>,
     total: RequestCounts,
     latencies: Latencies,
 }
@@ -79,6 +81,17 @@ impl Inflow {
         if last.is_some_and(|(last, at)| {
             sum(&traffic.counts) < sum(last) && now < *at + REORDERING_WINDOW
         }) {
+            return;
+        }
+        let new_sum = sum(&traffic.counts);
+        if let Some((last, _)) = last.filter(|it| new_sum < sum(&it.0)) {
+            self.restarts.insert(from, (sum(last), now));
+        } else if self
+            .restarts
+            .get(&from)
+            .is_some_and(|(old, at)| new_sum >= *old && now < *at + REORDERING_WINDOW)
+        {
+            // A delayed frame from before the restart.
             return;
         }
         let first = start.map_or((traffic.counts, now), |at| (RequestCounts::default(), at));
