@@ -11,6 +11,7 @@ mod file_error;
 pub mod job_file;
 pub mod kube;
 pub mod nearest;
+pub mod redact;
 mod reservation;
 pub mod text_file;
 

@@ -51,6 +51,12 @@ pub(crate) fn scalar(node: &Node) -> Result<String, Fault> {
     match &node.value {
         Value::Scalar(text) => Ok(text.clone()),
         Value::Null => Ok(String::new()),
+        Value::List(list) if matches!(&list[..], [Node { value: Value::Scalar(text), .. }] if text == crate::redact::PLACEHOLDER) => {
+            Err(Fault::new(
+                node.line,
+                "`[hidden]` stands for a secret value; replace it with that value",
+            ))
+        }
         _ => Err(Fault::new(node.line, "expected a string")),
     }
 }
