@@ -51,6 +51,7 @@ capabilities! {
     INPUTS: "inputs" = "supported", "`inputs` from earlier jobs";
     SECRETS: "secrets" = "supported", "secrets";
     FRAMEWORKS: "frameworks" = "supported", "offers and `keep_alive`";
+    PREFETCH: "prefetch" = "supported", "fetching before an update";
 }
 
 impl Capability {

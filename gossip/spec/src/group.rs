@@ -12,6 +12,7 @@ use crate::health::HealthCheck;
 use crate::job::JobSpec;
 use crate::readiness::Readiness;
 use crate::runtime_options::RuntimeOptions;
+use crate::version::Version;
 
 /// Maximum number of init steps and sidecars of a job.
 pub const MAX_STEPS: usize = 16;
@@ -27,6 +28,9 @@ pub struct Group {
     pub steps: Vec<Step>,
     /// The part of [`JobSpec::need`] that the steps add to the main program's reservation.
     pub reserved: Resources,
+    /// See [`JobSpec::version`]. It is here because `JobSpec` cannot gain fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<Version>,
 }
 
 /// An init step or a sidecar. Its files are in [`JobSpec::files`].
@@ -82,7 +86,15 @@ impl Group {
             memory: extra(|need| need.memory),
             disk: 0,
         };
-        Self { steps, reserved }
+        Self {
+            steps,
+            reserved,
+            version: None,
+        }
+    }
+
+    pub(crate) const fn is_default(&self) -> bool {
+        self.is_empty() && self.version.is_none()
     }
 
     /// Whether the job has no steps.

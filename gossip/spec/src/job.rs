@@ -126,7 +126,7 @@ pub struct JobSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vm: Option<Box<Vm>>,
     /// Init steps and sidecars.
-    #[serde(skip_serializing_if = "Group::is_empty")]
+    #[serde(skip_serializing_if = "Group::is_default")]
     pub group: Group,
     /// Input files and directories that are in place before a task starts.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -29,6 +29,8 @@ pub mod sharing;
 pub mod sizing;
 pub mod update;
 mod validate;
+#[doc(hidden)]
+pub mod version;
 pub mod vm;
 pub mod volume_copies;
 pub mod volumes;

@@ -121,7 +121,7 @@ pub struct UpdateProgress {
     /// Number of new tasks that may be placed. A job that replaces none sets it once its `after` conditions are met.
     #[serde(rename = "r", skip_serializing_if = "is_zero")]
     pub released: u32,
-    /// Number of tasks of the earlier job that must stop.
+    /// Number of tasks of the earlier job that must stop. For a schedule, the last minute since 1970 that was handled.
     #[serde(rename = "w", skip_serializing_if = "is_zero")]
     pub withdrawn: u32,
     /// Whether the update is paused because its tasks did not become ready.

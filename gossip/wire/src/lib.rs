@@ -2,6 +2,8 @@
 
 pub mod batch;
 pub mod codec;
+#[doc(hidden)]
+pub mod declared;
 pub mod jobs;
 #[doc(hidden)]
 pub mod proofs;
@@ -49,7 +51,8 @@ pub use starling_types::record::ContainerEngine;
 /// | 8 | priorities, holds, fair shares, quotas and gangs ([`Sharing`]) |
 /// | 9 | performance targets, resizing and sleep ([`Sizing`]), removed nodes, offers and keep-alive ([`Batch`]) |
 /// | 10 | the membership log ([`trust`]), workers, signed jobs, audit digests |
-pub const PROTOCOL: u32 = 10;
+/// | 11 | declarations of services and schedules, fetching before an update |
+pub const PROTOCOL: u32 = 11;
 
 /// The former name of [`replicas`].
 #[deprecated = "renamed to `replicas`"]

@@ -309,6 +309,9 @@ pub enum SharingMessage {
     /// checksum responds with its entries.
     #[serde(rename = "k")]
     ProjectsSum(u64, bool),
+    /// A message about the services of projects. Since protocol 11.
+    #[serde(rename = "d11")]
+    Declared(crate::declared::DeclaredMessage),
 }
 
 impl From<SharingMessage> for JobMessage {

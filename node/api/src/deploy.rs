@@ -60,10 +60,25 @@ pub struct StepView {
     /// ID of the existing job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
-    /// Names of the fields that differ. Values are omitted, because they may be secrets.
+    /// Names of the fields that differ.
     pub changes: Vec<String>,
+    /// Their old and new values.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differences: Vec<Difference>,
     /// The step as text, such as `changed: image; rolling update`.
     pub description: String,
+}
+
+/// A changed value of a job. Values are in JSON notation, `(none)` or `(hidden)`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct Difference {
+    /// The key, such as `image` or `env.PORT`.
+    pub key: String,
+    /// The value of the running job.
+    pub old: String,
+    /// The value in the file.
+    pub new: String,
 }
 
 /// The planned action for a job.

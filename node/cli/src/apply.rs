@@ -26,7 +26,7 @@ use crate::{bind_mounts, files, images, output, values, wait};
 /// Jobs from [[job]] tables, Compose services and manifests belong to a project, in which they are identified by name.
 /// Missing jobs are submitted and unchanged jobs keep running. A changed service (restart = "always") gets a rolling
 /// update; any other changed job is stopped and resubmitted. A job file with neither [[job]] tables nor a project
-/// submits a new job every time.
+/// submits a new job every time. Changes of a project's services and schedules continue if the command is interrupted.
 ///
 /// New services are watched for a moment. If one keeps crashing, its last output is shown and the exit code is 1.
 ///

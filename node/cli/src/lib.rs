@@ -26,6 +26,7 @@ mod events;
 mod exec;
 mod files;
 mod forward;
+mod history;
 mod images;
 mod inspect;
 mod interference;
@@ -75,7 +76,6 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use futures::future::LocalBoxFuture;
-use starling_deploy::offline;
 
 pub use connect::default_data_dir;
 pub use error::CliError;
@@ -101,6 +101,8 @@ pub enum Command {
     Trigger(runs::TriggerArgs),
     Scale(updates::ScaleArgs),
     Rollback(updates::RollbackArgs),
+    History(history::HistoryArgs),
+    Source(history::SourceArgs),
     Rebalance(rebalance::RebalanceArgs),
     Events(events::EventsArgs),
     Top(top::TopArgs),
@@ -153,6 +155,8 @@ impl Command {
                 Self::Trigger(args) => runs::trigger(args).await,
                 Self::Scale(args) => updates::scale(args).await,
                 Self::Rollback(args) => updates::roll_back(args).await,
+                Self::History(args) => history::history(args).await,
+                Self::Source(args) => history::source(args).await,
                 Self::Rebalance(args) => rebalance::rebalance(args).await,
                 Self::Project(args) => projects::project(args).await,
                 Self::Projects(args) => projects::projects(args).await,

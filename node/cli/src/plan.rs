@@ -84,7 +84,14 @@ fn table(plan: &Plan, style: Style) -> String {
             description += &format!("; {}", performance::estimate(estimate));
         }
         let name = output::plain(&step.name);
-        style.paint(tone, &format!("{sign} {name:width$}  {description}"))
+        let mut text = style.paint(tone, &format!("{sign} {name:width$}  {description}"));
+        for it in step.differences.iter().filter(|_| step.values.is_none()) {
+            text += &format!(
+                "\n    {}",
+                output::plain(&format!("{}: {} -> {}", it.key, it.old, it.new))
+            );
+        }
+        text
     });
     let quotas = plan.quotas.iter();
     let quotas = quotas.map(|quota| style.paint(Tone::Busy, &format!("~ {}", quota.description())));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use starling_api::quantity::AUTO;
-use starling_api::{Changed, Client, JobState, TaskState, TaskView};
+use starling_api::{Changed, Client, JobState, TaskState, TaskView, codes};
 use starling_spec::update::DEFAULT_STEP_TIMEOUT_MS;
 
 use crate::connect::Connect;
@@ -66,13 +66,18 @@ pub struct RestartArgs {
     connect: Connect,
 }
 
-/// Roll a job back to its previous version
+/// Roll a job back to its previous version, or a project to a revision
 ///
 /// Cancels an update in progress. After a completed update, starts a rolling update to the previous version.
+///
+/// With a revision, the project's services and schedules get the definitions, images and counts that they had then, and
+/// later ones are stopped. Volumes keep their data.
 #[derive(Args, Debug)]
 pub struct RollbackArgs {
-    /// Job name or ID
+    /// Job name or ID, or a project if a revision follows
     job: String,
+    /// Revision number, as `starling history` lists it
+    revision: Option<u32>,
     #[command(flatten)]
     flags: UpdateFlags,
     #[command(flatten)]
@@ -200,8 +205,29 @@ async fn follow_task(
 
 pub(crate) async fn roll_back(args: RollbackArgs) -> Result<ExitCode, CliError> {
     let client = args.connect.client()?;
+    if let Some(revision) = args.revision {
+        let applied = crate::apply::deployer_for(&client, args.flags.json)
+            .roll_back(&args.job, revision, args.flags.detach)
+            .await?;
+        if args.flags.json {
+            output::json(&applied)?;
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
     let job = whole_job(&client, &args.job).await?;
-    let changed = client.roll_back_job(&job).await?;
+    let changed = match client.roll_back_job(&job).await {
+        Err(error)
+            if error.api().is_some_and(|it| it.code == codes::NOT_FOUND)
+                && client.history(&job).await.is_ok() =>
+        {
+            let project = output::plain(&job);
+            output::note(&format!(
+                "to roll the project back, add a revision from `starling history {project}`"
+            ));
+            return Err(error.into());
+        }
+        changed => changed?,
+    };
     if !changed.is_new && !args.flags.json {
         output::line(&format!(
             "the update was rolled back; {} keeps running",

@@ -11,10 +11,11 @@ use starling_api::{
     AllocationsView, CandidateView, Client, ClientError, JobDetail, OfferView, PerformanceView,
     PredictedView, ScorePart, SlowdownView, TaskState, VerdictView, WhyView, codes,
 };
+use starling_deploy::fits;
 
 use crate::connect::Connect;
 use crate::error::CliError;
-use crate::offline::fits;
+
 use crate::output::{self, Page, Style, Tone};
 use crate::table::Rows;
 use crate::{performance, ps, resolve, units};

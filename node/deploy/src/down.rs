@@ -12,6 +12,7 @@ use starling_api::{
 use starling_spec::After;
 use tokio::time::{Instant, sleep};
 
+use crate::declare::{if_supported, is_declarable};
 use crate::rollout::{POLL_INTERVAL, duration, stop_timeout};
 use crate::{DeployError, Deployer};
 
@@ -34,6 +35,7 @@ impl Deployer<'_> {
                 return Err(DeployError::Usage("the project name is empty".to_owned()));
             }
             let (mut seen, mut stopped, mut failures) = (BTreeSet::new(), Vec::new(), Vec::new());
+            let mut is_declared = false;
             for round in 0..MAX_ROUNDS {
                 let listed = self.client.jobs().await?;
                 if round == 0 {
@@ -48,10 +50,20 @@ impl Deployer<'_> {
                         }
                     }
                 }
-                if jobs.is_empty() {
+                if jobs.is_empty() && is_declared {
                     break;
                 }
-                while !jobs.is_empty() {
+                while !jobs.is_empty() || !is_declared {
+                    // The cluster orders only services and schedules, so the jobs that need them stop before that begins.
+                    let needs_service = |job: &JobDetail| {
+                        job.summary.run_of.is_none()
+                            && !is_declarable(&job.spec)
+                            && jobs.iter().any(|it| depends_on(job, &it.summary))
+                    };
+                    if !is_declared && !jobs.iter().any(needs_service) {
+                        if_supported(self.client.stop_project(project).await)?;
+                        is_declared = true;
+                    }
                     let batch = take_unneeded(&mut jobs);
                     let stops = join_all(batch.iter().map(|job| self.stop_and_wait(job)));
                     for (job, outcome) in batch.iter().zip(stops.await) {

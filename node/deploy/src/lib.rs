@@ -12,11 +12,12 @@
 #![allow(clippy::disallowed_methods)]
 
 mod claims;
+mod declare;
 mod down;
 pub mod files;
 mod images;
 mod items;
-pub mod offline;
+mod namesakes;
 pub mod plan;
 pub mod quotas;
 mod rollout;
@@ -36,6 +37,7 @@ use starling_jobfile::JobFileError;
 
 pub use down::down_summary;
 pub use rollout::{DEPENDENCY_TIMEOUT, Rollout};
+pub use run_once::fits;
 pub use starling_jobfile::compose::Asked;
 pub use starling_jobfile::export;
 pub use watch::is_service;

@@ -1,6 +1,7 @@
 //! Compares a file with the cluster's jobs.
 
 pub mod pipeline;
+mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +9,14 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use starling_api::text::plain;
 use starling_api::{
-    ApiError, ClientError, EstimateView, JobCondition, JobDetail, JobRequest, JobState, JobSummary,
-    NodeState, NodeView, PlanAction as Action, PlanView, RunsOn, StepView, TargetState,
+    ApiError, ClientError, Difference, EstimateView, JobCondition, JobDetail, JobRequest, JobState,
+    JobSummary, NodeState, NodeView, PlanAction as Action, PlanView, RunsOn, StepView, TargetState,
     UpdateState, codes,
 };
 use starling_jobfile::desired_jobs::DesiredJob;
 use starling_placement::Capability;
-use starling_request::{is_retarget, request_from_spec, spec_from_request};
+use starling_request::spec_from_request;
+use starling_spec::version::Transition;
 
 use crate::quotas::QuotaChange;
 use crate::source::Source;
@@ -45,13 +47,21 @@ impl UpdateStrategy {
     fn of(before: &JobRequest, after: &JobRequest, fields: &[String]) -> Self {
         let is_fixed = before.max_count.is_none() && after.max_count.is_none();
         let specs = [before, after].map(|job| spec_from_request(job.clone()));
-        let is_retarget = matches!(&specs, [Ok(before), Ok(after)] if is_retarget(before, after));
-        match is_service(before) && is_service(after) {
-            true if fields == ["count"] && is_fixed => Self::Scaled,
-            _ if is_retarget && fields != [REPLICAS] => Self::Retargeted,
-            true if fields == [REPLICAS] && after.on != Some(RunsOn::EachNode) => Self::Restored,
-            true => Self::Updated,
-            false => Self::Replaced,
+        let transition = match &specs {
+            [Ok(before), Ok(after)] => before.transition_to(after),
+            _ => Transition::Replace,
+        };
+        let are_services = is_service(before) && is_service(after);
+        match transition {
+            Transition::Replace => Self::Replaced,
+            Transition::Retarget => Self::Retargeted,
+            Transition::Keep if fields == ["count"] && is_fixed => Self::Scaled,
+            Transition::Keep if fields == [REPLICAS] && after.on != Some(RunsOn::EachNode) => {
+                Self::Restored
+            }
+            Transition::Keep if fields == ["count"] => Self::Retargeted,
+            Transition::Keep if !are_services => Self::Replaced,
+            Transition::Keep | Transition::Update => Self::Updated,
         }
     }
 
@@ -78,6 +88,9 @@ pub struct Step {
     /// The fields that differ.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<String>,
+    /// Their old and new values.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub differences: Vec<Difference>,
     /// Other running jobs with the same name, which are stopped.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub twins: Vec<String>,
@@ -117,6 +130,8 @@ pub struct Plan {
     /// The quotas that change.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub quotas: Vec<QuotaChange>,
+    #[serde(skip)]
+    pub(crate) prunes: bool,
 }
 
 impl Plan {
@@ -166,7 +181,7 @@ impl Plan {
             let jobs = images::with_newer_ids(client, &wanted.jobs, &existing).await?;
             let mut plan = Self::of(&jobs, &wanted.off, &existing, prune);
             plan.plan_pipelines(client, &jobs, &existing).await?;
-            crate::offline::skip_updates(client, &jobs, &existing, &mut plan.steps).await?;
+
             if jobs.iter().any(|one| one.job.on == Some(RunsOn::EachNode)) {
                 plan.replace_per_node_jobs(&jobs, &existing, &client.nodes().await?.items);
             }
@@ -253,6 +268,7 @@ impl Plan {
                     },
                     job: Some(job.summary.id.clone()),
                     fields: Vec::new(),
+                    differences: Vec::new(),
                     twins: Vec::new(),
                     how: None,
                     update: None,
@@ -274,6 +290,7 @@ impl Plan {
             changes: !steps.iter().all(quiet),
             steps,
             quotas: Vec::new(),
+            prunes: prune,
         }
     }
 
@@ -305,6 +322,7 @@ impl Plan {
             (view.name, view.action) = (step.name.clone(), step.action);
             (view.job, view.changes) = (step.job.clone(), step.fields.clone());
             view.description = step.description();
+            view.differences.clone_from(&step.differences);
             view
         });
         let mut view = PlanView::default();
@@ -350,6 +368,10 @@ impl Step {
             text += &format!("; duplicates will be stopped: {}", self.twins.join(", "));
         }
         plain(&text)
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.update == Some(UpdateState::Paused)
     }
 
     /// Whether a service on each node replaces the job.
@@ -445,6 +467,9 @@ fn step(wanted: &DesiredJob, existing: &[&JobDetail]) -> Step {
     let how = before.map(|job| UpdateStrategy::of(&job.spec, &wanted.job, &fields));
     let retargeted = before.filter(|_| how == Some(UpdateStrategy::Retargeted));
     Step {
+        differences: before
+            .map(|job| values::differences(&job.spec, &wanted.job, &fields))
+            .unwrap_or_default(),
         values: retargeted.map(|job| sizing::changes(&job.spec, &wanted.job)),
         problem: current
             .filter(|_| action == Action::Unchanged)
@@ -475,12 +500,9 @@ fn problem(job: &JobDetail) -> Option<String> {
     (is_failing && is_service(&job.spec)).then(|| describe_health(&job.summary))
 }
 
-/// Returns the names of the fields that differ after normalization. Values are omitted because they may be secrets.
+/// Returns the names of the fields that differ after normalization.
 pub fn differences(one: &JobRequest, other: &JobRequest) -> Vec<String> {
-    let whole = |request: &JobRequest| {
-        let spec = spec_from_request(request.clone()).ok()?;
-        serde_json::to_value(request_from_spec(&spec)).ok()
-    };
+    let whole = |request| serde_json::to_value(values::normalized(request)?).ok();
     let (Some(one), Some(other)) = (whole(one), whole(other)) else {
         return vec!["job definition".to_owned()];
     };

@@ -1,18 +1,21 @@
-//! Executes a plan in file order, starting each job when its dependencies are met.
+//! Executes a plan. The services and schedules of a project are declared together. Other jobs, and all jobs in a cluster
+//! with older members, are changed one by one in file order.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use starling_api::text::{plain, span};
 use starling_api::{
-    ApiError, Applied, ClientError, HealthState, JobDetail, JobRequest, PlanAction as Action,
-    TaskState, TaskView, UpdateState, codes,
+    ApiError, Applied, ClientError, HealthState, JobDetail, JobRequest, JobState,
+    PlanAction as Action, TaskState, TaskView, UpdateState, codes,
 };
 use starling_jobfile::desired_jobs::DesiredJob;
 use starling_spec::{After, Condition};
 use starling_units::Backoff;
 use tokio::time::Instant;
 
+use crate::declare::is_declarable;
 use crate::plan::pipeline::{earlier, order};
 use crate::plan::{Plan, Step, UpdateStrategy, is_scaled_to_zero};
 use crate::source::Source;
@@ -28,7 +31,7 @@ const NOTICE_DELAY: Duration = Duration::from_secs(3);
 /// Maximum time after its start for a container with a health check to report its health.
 const HEALTH_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time to wait for a job to stop, in addition to its grace period.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Executes a plan.
 pub struct Rollout<'a> {
@@ -48,6 +51,7 @@ impl Rollout<'_> {
     ) -> BoxFuture<'f, Result<Vec<Applied>, DeployError>> {
         Box::pin(async move {
             let wanted = &self.file.wanted.jobs;
+            let mut projects = self.declarable_projects(plan).await?;
             for quota in &plan.quotas {
                 quota.apply(self.deployer).await?;
             }
@@ -68,54 +72,101 @@ impl Rollout<'_> {
                     (None, _) => {}
                 }
             }
-            let mut applied: Vec<Applied> = Vec::new();
-            let order = order(wanted)?;
-            for &at in &order {
+            let (mut applied, mut declared) = (BTreeMap::new(), Vec::new());
+            let list =
+                |applied: &BTreeMap<usize, Applied>| applied.values().cloned().collect::<Vec<_>>();
+            for at in order(wanted)? {
                 let (one, step) = (&wanted[at], &plan.steps[at]);
-                // Predecessors use the same ports and volumes, so they must finish first.
-                let is_predecessor = |other: &&Step| other.successor == Some(at);
-                let predecessors: Vec<_> = plan.steps.iter().filter(is_predecessor).collect();
-                let jobs: Vec<_> = predecessors
-                    .iter()
-                    .filter_map(|other| other.job.as_ref())
-                    .collect();
-                for job in &jobs {
-                    self.deployer.stop(job).await?;
+                self.stop_predecessors(plan, at).await?;
+                if one
+                    .job
+                    .project
+                    .as_ref()
+                    .is_some_and(|it| projects.contains_key(it))
+                    && is_declarable(&one.job)
+                {
+                    if let (Some(job), Some(before)) = (&step.job, &step.before)
+                        && !is_declarable(before)
+                    {
+                        self.deployer.stop(job).await?;
+                        self.ended(job).await?;
+                    }
+                    declared.push(at);
+                    continue;
                 }
-                for job in jobs {
-                    self.await_exit_on_live_node(job).await?;
+                // The job must wait for the new versions of the services before it.
+                if step.action != Action::Unchanged
+                    && declared
+                        .iter()
+                        .any(|on| one.after.iter().any(|it| it.name == wanted[*on].name()))
+                    && let Err(refusal) = self
+                        .declare(plan, (&declared, false), &applied, &mut projects)
+                        .await
+                {
+                    return Err(self.undo(plan, &list(&applied), refusal).await);
                 }
                 let outcome = match step.action {
                     Action::Unchanged => self.keep(step).await,
-                    _ => self.submit(one, step, &applied).await,
+                    _ => self.submit(one, step, &list(&applied)).await,
                 };
                 let done = match outcome {
-                    Ok(done) => done,
                     Err(DeployError::Client(error)) => {
-                        for other in predecessors {
-                            self.restore_previous(&other.name, other).await;
-                        }
-                        let error = self.file.located(at, error);
-                        return Err(self.undo(&applied, &named(at, one), error).await);
+                        return Err(self.undo(plan, &list(&applied), (Some(at), error)).await);
                     }
-                    Err(error) => return Err(error),
+                    outcome => outcome?,
                 };
                 for twin in &step.twins {
                     self.deployer.stop(twin).await?;
                 }
-                let outcome = match (done.action, &step.problem) {
-                    (Action::Unchanged, Some(problem)) => &format!("unchanged, but {problem}"),
-                    (Action::Unchanged, None) => "unchanged",
-                    (Action::Changed, _) => "changed",
-                    _ => "",
-                };
-                self.deployer.report(&done, outcome);
-                applied.push(done);
+                self.report(step, &done);
+                applied.insert(at, done);
             }
-            let mut applied: Vec<_> = order.into_iter().zip(applied).collect();
-            applied.sort_by_key(|(at, _)| *at);
-            Ok(applied.into_iter().map(|(_, done)| done).collect())
+            if let Err(refusal) = self
+                .declare(plan, (&declared, true), &applied, &mut projects)
+                .await
+            {
+                return Err(self.undo(plan, &list(&applied), refusal).await);
+            }
+            // All updates continue, so a failure must not hide the results of the others.
+            let mut failures = Vec::new();
+            for at in declared {
+                match self.observe(plan, at, &list(&applied), &mut projects).await {
+                    Err(DeployError::Other(failure)) => failures.push(failure),
+                    done => self.report(&plan.steps[at], applied.entry(at).or_insert(done?)),
+                }
+            }
+            match failures.is_empty() {
+                true => Ok(applied.into_values().collect()),
+                false => Err(DeployError::Other(failures.join("\n  "))),
+            }
         })
+    }
+
+    /// Stops the jobs that a service on each node replaces. They use the same ports and volumes.
+    async fn stop_predecessors(&self, plan: &Plan, at: usize) -> Result<(), DeployError> {
+        let jobs: Vec<_> = plan
+            .steps
+            .iter()
+            .filter(|it| it.successor == Some(at))
+            .filter_map(|it| it.job.as_ref())
+            .collect();
+        for job in &jobs {
+            self.deployer.stop(job).await?;
+        }
+        for job in jobs {
+            self.await_exit_on_live_node(job).await?;
+        }
+        Ok(())
+    }
+
+    fn report(&self, step: &Step, done: &Applied) {
+        let outcome = match (done.action, &step.problem) {
+            (Action::Unchanged, Some(problem)) => &format!("unchanged, but {problem}"),
+            (Action::Unchanged, None) => "unchanged",
+            (Action::Changed, _) => "changed",
+            _ => "",
+        };
+        self.deployer.report(done, outcome);
     }
 
     /// Reports unmet dependencies and crashing services after [`Self::execute`]. It changes nothing, because the
@@ -383,8 +434,33 @@ impl Rollout<'_> {
     }
 
     /// Stops the newly created jobs after a job was rejected.
-    async fn undo(&self, applied: &[Applied], refused: &str, error: ClientError) -> DeployError {
-        self.deployer.note(&format!("{refused} was rejected"));
+    async fn undo(
+        &self,
+        plan: &Plan,
+        applied: &[Applied],
+        (at, error): (Option<usize>, ClientError),
+    ) -> DeployError {
+        let Some(at) = at else { return error.into() };
+        for step in &plan.steps {
+            let successor = step
+                .successor
+                .filter(|it| applied.iter().all(|done| done.name != plan.steps[*it].name));
+            if let Some(job) = successor.and(step.job.as_ref())
+                && self
+                    .deployer
+                    .client
+                    .job_summary(job)
+                    .await
+                    .is_ok_and(|it| it.state != JobState::Active)
+            {
+                self.restore_previous(&step.name, step).await;
+            }
+        }
+        let error = self.file.located(at, error);
+        self.deployer.note(&format!(
+            "{} was rejected",
+            named(at, &self.file.wanted.jobs[at])
+        ));
         let new: Vec<_> = applied
             .iter()
             .filter(|one| one.action == Action::New)
@@ -402,7 +478,7 @@ impl Rollout<'_> {
 }
 
 /// Returns the request with its dependencies.
-fn request(wanted: &DesiredJob) -> JobRequest {
+pub(crate) fn request(wanted: &DesiredJob) -> JobRequest {
     JobRequest {
         after: wanted.after.iter().map(ToString::to_string).collect(),
         ..wanted.job.clone()
@@ -456,7 +532,7 @@ fn holds(
                     let off = job.spec.health.as_ref();
                     let off = off.is_some_and(|health| health.test.iter().eq(["NONE"]));
                     if off || since.elapsed() > HEALTH_REPORT_TIMEOUT {
-                        return Err("it has no check; add `ready` or a `healthcheck`".to_owned());
+                        return Err("it has no check, so the cluster waits only until it runs; add `ready` or a `healthcheck`".to_owned());
                     }
                 }
                 // As in the cluster, a readiness check takes precedence over a health check.

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_api::{ApiError, ClientError, JobRequest, NodeState, NodeView, codes};
 use starling_jobfile::desired_jobs::{DesiredJob, DesiredJobs};
+use starling_placement::Constraint;
 use starling_spec::After;
 
-use crate::offline::fits;
 use crate::{DeployError, Deployer};
 
 /// Replaces each such job with one job per matching node.
@@ -75,6 +75,15 @@ fn hosts(job: &JobRequest, nodes: &[NodeView]) -> BTreeSet<String> {
     let members = nodes.iter().filter(|node| node.state != NodeState::Left);
     let hosts = members.filter(|node| fits(job, node));
     hosts.map(|node| node.name.clone()).collect()
+}
+
+/// Whether a node meets a job's constraints, and can run its image if it has one.
+pub fn fits(job: &JobRequest, node: &NodeView) -> bool {
+    // The constraints were validated with the job.
+    let asked = job.constraints.iter();
+    let mut asked = asked.filter_map(|constraint| constraint.parse::<Constraint>().ok());
+    asked.all(|asked| asked.met_by(&node.labels))
+        && (job.image.is_none() || node.containers.is_some())
 }
 
 #[cfg(test)]

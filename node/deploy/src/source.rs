@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use starling_api::text::plain;
-use starling_api::{ClientError, DeployEvent, DeployEventKind, NodeState, NodeView};
+use starling_api::{ClientError, DeployEvent, DeployEventKind, NodeState, NodeView, SourceFile};
 use starling_content::Packed;
 use starling_jobfile::compose::{self, Asked};
 use starling_jobfile::desired_jobs::{DesiredJob, DesiredJobs};
+use starling_jobfile::redact::without_secrets;
 use starling_jobfile::{job_file, kube};
 use starling_request::fill_in_time_zone;
 use toml::de::DeTable;
@@ -37,6 +38,8 @@ pub struct Source {
     pub wanted: DesiredJobs,
     /// The projects that the files define. The empty name stands for named jobs without a project.
     pub projects: BTreeSet<String>,
+    /// The texts, without secret values.
+    pub(crate) files: Vec<SourceFile>,
     pasted: bool,
     /// The job files, each with the positions of its jobs in `wanted`.
     job_files: Vec<(Input, Range<usize>)>,
@@ -64,7 +67,24 @@ impl Source {
             return Err(DeployError::Usage(text));
         }
         let first = yaml.iter().chain(&toml).next();
+        let texts = yaml
+            .iter()
+            .filter_map(|it| Some((it, without_secrets(&it.text)?)))
+            .chain(toml.iter().map(|it| (it, it.text.clone())));
+        let files = texts.map(|(input, text)| {
+            let mut file = SourceFile::default();
+            (file.name, file.text) = (
+                Path::new(&input.name)
+                    .file_name()
+                    .unwrap_or_default()
+                    .to_string_lossy()
+                    .into_owned(),
+                text,
+            );
+            file
+        });
         let mut source = Self {
+            files: files.collect(),
             name: first.map(|it| it.name.clone()).unwrap_or_default(),
             wanted: DesiredJobs::default(),
             projects: BTreeSet::new(),
@@ -190,6 +210,7 @@ impl Source {
     }
 
     async fn fit(&mut self, deployer: Deployer<'_>, stores: bool) -> Result<(), DeployError> {
+        deployer.check_namesakes(&self.wanted.jobs, stores).await?;
         deployer.keep_claimed_volumes(&mut self.wanted).await?;
         let apart = &self.wanted.apart;
         if !apart.is_empty() && !resolves_container_names(&deployer.client.nodes().await?.items) {

@@ -7,14 +7,17 @@ use futures::future::join_all;
 use starling_api::text::plain;
 use starling_api::{
     ClientError, JobCondition, JobDetail, JobRequest, JobState, JobSummary, LogQuery,
-    RestartPolicy, TaskState, TaskView, UpdateState,
+    RestartPolicy, TaskState, TaskView, UpdateState, codes,
 };
+use starling_spec::version::OFFLINE_WAIT;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{DeployError, Deployer};
 
 /// Interval between status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum time for a restarted daemon to reach its peers.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which a new service must keep running, or may lack a node.
 const SETTLE_TIME: Duration = Duration::from_millis(1_250);
 /// Maximum time to wait for a task to start. It may be pulling an image.
@@ -177,12 +180,28 @@ impl Deployer<'_> {
             .collect()
     }
 
+    /// A job that is known to exist. A daemon that has just restarted does not find the jobs of other owners at once.
+    pub(crate) async fn find_again(&self, job: &str) -> Result<JobSummary, ClientError> {
+        let deadline = Instant::now() + REJOIN_TIMEOUT;
+        loop {
+            match self.client.job_summary(job).await {
+                Err(ClientError::Refused(error))
+                    if [codes::NOT_FOUND, codes::UNAVAILABLE].contains(&&*error.code)
+                        && Instant::now() < deadline =>
+                {
+                    sleep(POLL_INTERVAL).await
+                }
+                result => return result,
+            }
+        }
+    }
+
     /// Waits for an update to complete and reports its progress. Fails if it is paused or rolled back.
     pub fn follow<'f>(&'f self, job: &'f str) -> BoxFuture<'f, Result<(), DeployError>> {
         Box::pin(async move {
-            let mut last_ready = None;
+            let mut last_note = String::new();
             loop {
-                let now = self.client.job_summary(job).await?;
+                let now = self.find_again(job).await?;
                 let Some(update) = &now.update else {
                     return Ok(());
                 };
@@ -194,6 +213,12 @@ impl Deployer<'_> {
                 match update.state {
                     UpdateState::Complete => return Ok(()),
                     UpdateState::TakenBack => {
+                        let old = self.client.job_summary(&update.replaces).await;
+                        if old.is_ok_and(|it| it.state != JobState::Active) {
+                            return Err(DeployError::Other(format!(
+                                "the update of {name} was cancelled: a later command has stopped or replaced the service"
+                            )));
+                        }
                         return Err(DeployError::Other(format!(
                             "the update of {name} was rolled back, and {} keeps running: {}",
                             update.replaces,
@@ -206,12 +231,19 @@ impl Deployer<'_> {
                             reason()
                         )));
                     }
+                    UpdateState::UnderWay if update.reason.as_deref() == Some(OFFLINE_WAIT) => {
+                        self.warn(&format!(
+                            "the update of {name} continues in the background: {OFFLINE_WAIT}"
+                        ));
+                        return Ok(());
+                    }
                     UpdateState::UnderWay => {
-                        if last_ready.replace(update.ready) != Some(update.ready) {
-                            let (ready, count) = (update.ready, now.count);
-                            self.note(&format!(
-                                "updating {name}: {ready} of {count} new tasks ready"
-                            ));
+                        let note = update.reason.clone().unwrap_or_else(|| {
+                            format!("{} of {} new tasks ready", update.ready, now.count)
+                        });
+                        if note != last_note {
+                            self.note(&format!("updating {name}: {note}"));
+                            last_note = note;
                         }
                     }
                 }

@@ -1,5 +1,6 @@
 //! The engine's entry points. Inputs and loopback messages are dispatched to gossip, the owner or the host.
 
+mod declared;
 mod learn;
 mod messages;
 mod permissions;
@@ -41,6 +42,7 @@ use crate::projects::Projects;
 use crate::proofs::Proofs;
 use crate::saved::{self, Saved, SavedError};
 use crate::volumes::Volumes;
+pub use declared::Step;
 use removals::Removals;
 use trust::Trust;
 pub use volumes::VolumeStatus;
@@ -72,6 +74,7 @@ pub struct Engine {
     /// Peers that were sent to without a connection; they are dialled after this input.
     unlinked: Vec<NodeId>,
     undecodable: u64,
+    next_orphan_check: Time,
     /// Whether jobs or placements may have changed since the last tick. Most frames are gossip and change neither.
     touched: bool,
     /// Whether this node has sent itself a message about sharing in the present scheduling pass.
@@ -119,6 +122,7 @@ impl Engine {
         );
         gossip.restore_observations(now, std::mem::take(&mut read.observations));
         let mut engine = Self {
+            next_orphan_check: now + config.audit,
             config,
             gossip,
             owner: Owner::default(),
@@ -169,6 +173,7 @@ impl Engine {
             &mut ctx,
         );
         owner.restore_history(read.closed, read.partitions);
+        owner.restore_declarations(read.declarations, &ctx);
         owner.restore(read.jobs, &mut ctx);
         owner.restore_grants(read.grants, &mut ctx);
         host.learn_specs(|id| owner.jobs().get(id).map(|job| Arc::clone(&job.spec)));
@@ -262,6 +267,7 @@ impl Engine {
         self.volume_manager(now, fx).maintain_volumes();
         self.compare_tables(now, fx);
         self.sweep_proofs(now, fx);
+        self.check_orphans(now, fx);
         self.maintain_trust(now, fx);
         let due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         let idle = !self.touched && !self.gossip.has_changed_cells();
@@ -371,7 +377,7 @@ impl Engine {
         self.owner.leaving()
     }
 
-    /// The reason why an update was paused or rolled back, if this node acted for it.
+    /// The reason why an update waits, or was paused or rolled back, if this node acted for it.
     pub fn update_reason(&self, job: JobId) -> Option<&str> {
         self.owner.update_reason(job)
     }
@@ -484,7 +490,21 @@ impl Engine {
     }
 
     fn command(&mut self, now: Time, request: RequestId, command: Command, fx: &mut Effects) {
-        let Some(reply) = self.apply_command(now, request, command, fx) else {
+        let (owner, _, mut ctx) = self.split(now, fx);
+        let reply = match (
+            owner.edit_for(&command, &mut ctx),
+            self.apply_command(now, request, command, fx),
+        ) {
+            (Some(edit), Some(result)) => {
+                let (owner, _, mut ctx) = self.split(now, fx);
+                owner
+                    .record_edit(request, edit, result, &mut ctx)
+                    .err()
+                    .map(Err)
+            }
+            (_, reply) => reply,
+        };
+        let Some(reply) = reply else {
             return self.load_changed(now, fx);
         };
         fx.after.push(Effect::Reply { request, reply });

@@ -41,6 +41,16 @@ pub(crate) const fn is_plausible(term: u32, known: u32) -> bool {
     term >> OWNER_BITS <= (known >> OWNER_BITS).saturating_add(MAX_TERMS_AHEAD)
 }
 
+/// The first term of a job that several nodes may create at once.
+pub(crate) const fn first_term_of(node: NodeId) -> u32 {
+    next_term(0, node)
+}
+
+/// Whether another term has preceded this one.
+pub(crate) const fn is_later_term(term: u32) -> bool {
+    term >> OWNER_BITS > 1
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_placement::{Decision, Priority, Resources};
+use starling_wire::declared::Version;
 use starling_wire::job::MAX_COUNT;
 use starling_wire::update::DEFAULT_WATCH_MS;
 use starling_wire::{
@@ -104,6 +105,14 @@ impl Counts {
     }
 }
 
+/// The hosts that fetch the images, files and secrets of an update before an old task stops. It is not stored.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Prefetch {
+    /// Each host that was asked, and whether it has finished.
+    pub(crate) hosts: BTreeMap<NodeId, bool>,
+    pub(crate) next_request: Time,
+}
+
 /// A job that this node owns.
 #[derive(Clone, Debug)]
 pub struct Job {
@@ -127,6 +136,7 @@ pub struct Job {
     pub(crate) scale: Scale,
     pub(crate) sizes: Sizes,
     pub(crate) batch: BatchState,
+    pub(crate) prefetch: Prefetch,
     /// Number of task slots beyond the submitted count.
     pub(crate) spares: u32,
     /// Increases whenever an owner begins to act. It forms the upper bits of the tasks' epochs.
@@ -207,6 +217,7 @@ impl Job {
             scale: Scale::default(),
             sizes: Sizes::default(),
             batch: BatchState::default(),
+            prefetch: Prefetch::default(),
             spares: count.saturating_sub(spec.count),
             term: epoch::FIRST_TERM,
             submitted,
@@ -528,25 +539,15 @@ impl Job {
             }
             Some(container)
         };
-        let sharing = |job: &Self| {
-            let mut sharing = job.spec.sharing.clone();
-            sharing.preemptible = true;
-            sharing
-        };
         let content = |job: &Self| JobSpec {
             container: container(job),
-            sharing: sharing(job),
-            sizing: job.spec.sizing.specified(),
             need: Resources {
                 cpu: job.spec.sizing.cpu.map_or(job.spec.need.cpu, |_| 0),
                 memory: job.spec.sizing.memory.map_or(job.spec.need.memory, |_| 0),
                 disk: job.spec.need.disk,
             },
-            replaces: None,
-            key: String::new(),
             count: 0,
-            original: None,
-            ..(*job.spec).clone()
+            ..job.spec.definition()
         };
         content(self) == content(other)
     }
@@ -560,6 +561,28 @@ impl Job {
     /// Identifies the service across its versions. If an older owner dropped the first version, the previous one stands in.
     pub(crate) fn service(&self) -> JobId {
         self.first_version.or(self.spec.replaces).unwrap_or(self.id)
+    }
+
+    /// The job's position among those of its name. A job from before its declaration counts from its submission.
+    pub(crate) fn version(&self) -> Version {
+        let submitted = Version {
+            definition: self.submitted,
+            run: self.submitted,
+            ..Version::default()
+        };
+        self.spec.version().unwrap_or(submitted)
+    }
+
+    /// Whether a task of the job has ever been placed, as far as this owner knows.
+    pub(crate) fn has_started(&self) -> bool {
+        self.tasks
+            .iter()
+            .any(|task| task.highest_epoch() > 0 || task.epoch > 0 || task.attempts > 0)
+    }
+
+    /// Whether the job has conditions and no release on record. An update waits before it releases any task.
+    pub(crate) fn is_gated(&self) -> bool {
+        !self.spec.after.is_empty() && self.spec.replaces.is_none() && self.update.released == 0
     }
 
     /// Whether this job is an update that was rolled back.

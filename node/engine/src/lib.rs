@@ -14,6 +14,8 @@ pub mod commit;
 pub mod config;
 mod context;
 pub mod counters;
+#[doc(hidden)]
+pub mod declared;
 mod demand;
 pub mod effect;
 pub mod engine;
@@ -51,6 +53,8 @@ pub use effect::{
     CommandError, Effect, Effects, Event, EventKind, Inside, NearMiss, Reply, Save, Unpack,
     VolumeEffect,
 };
+#[doc(hidden)]
+pub use engine::Step;
 pub use engine::{Engine, VolumeStatus};
 pub use host::{AllocationView, CpuUse, HoldView, HostedJob};
 pub use input::{

@@ -6,6 +6,7 @@ mod events;
 mod jobs;
 mod leases;
 mod liveness;
+mod reconciler;
 mod replication;
 mod scheduler;
 mod targets;
@@ -29,6 +30,8 @@ use crate::projects::ProjectStatus;
 use jobs::Jobs;
 use leases::Leases;
 use liveness::Liveness;
+use reconciler::Reconciler;
+pub(crate) use reconciler::{declares, is_holder};
 use replication::Replication;
 use scheduler::Scheduler;
 use scheduler::claim::Claimed;
@@ -54,6 +57,7 @@ pub(crate) struct Owner {
     liveness: Liveness,
     workloads: Workloads,
     targets: Targets,
+    reconciler: Reconciler,
 }
 
 impl Owner {
@@ -238,6 +242,13 @@ impl Owner {
     }
 
     pub(crate) fn tick(&mut self, ctx: &mut Ctx<'_>) {
+        self.run_timers(ctx);
+        self.reconcile(ctx);
+        // A changed count must take effect before tasks are placed.
+        self.run_timers(ctx);
+    }
+
+    fn run_timers(&mut self, ctx: &mut Ctx<'_>) {
         while let Some(timer) = self.timers.pop_due(ctx.now) {
             self.workloads.on_timer(timer);
             match timer {
@@ -265,6 +276,9 @@ impl Owner {
                 Timer::Target(job) => self.on_target_due(job, ctx),
                 Timer::KeepAlive(job) => self.on_keep_alive_due(job, ctx),
                 Timer::Offer(task, epoch) => self.on_offer_due(task, epoch, ctx),
+                Timer::Sweep => self.sweep(ctx),
+                Timer::Reconcile => self.on_poll_due(),
+                Timer::Declaration(request) => self.send_command_rows(request, ctx),
                 Timer::Moves => self.on_moves_due(ctx),
                 Timer::Holds => self.placer().renew_holds(ctx),
                 Timer::Victims(job) => self.placer().on_costs_timeout(job, ctx),
@@ -306,6 +320,7 @@ impl Owner {
         owners
             .chain(self.scheduler.ledgers())
             .chain(self.replication.contacts())
+            .chain(self.reconciler.contacts())
     }
 
     /// Whether all other owners that can be reached are up to date, and nothing remains to be handed over.
@@ -316,7 +331,9 @@ impl Owner {
     /// Whether [`Owner::monitored_peers`] changed since the last call.
     pub(crate) const fn peers_changed(&mut self) -> bool {
         // No short-circuiting: each call also resets its flag.
-        self.replication.take_peers_changed() | self.scheduler.take_peers_changed()
+        self.replication.take_peers_changed()
+            | self.scheduler.take_peers_changed()
+            | self.reconciler.take_peers_changed()
     }
 
     /// Queues a pending task for immediate placement. A launch that has lost its placement fails instead.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_gossip::Gossip;
+use starling_wire::declared::DeclaredMessage;
 use starling_wire::jobs::JobMessage;
 use starling_wire::proofs::{JobFacts, JobProof};
 use starling_wire::sharing::SharingMessage;
@@ -350,6 +351,9 @@ impl Proofs {
             }
             JobMessage::Sharing(message) => match &**message {
                 SharingMessage::Holds(holds) => owned(&mut holds.iter().map(|it| it.job)),
+                SharingMessage::Declared(DeclaredMessage::Fetch(job, _)) => {
+                    Vec::from_iter(self.of_owner(*job))
+                }
                 SharingMessage::Usage(entry, _) => Vec::from_iter(of_project(&entry.name)),
                 SharingMessage::Projects(all) => {
                     all.iter().filter_map(|it| of_project(&it.name)).collect()

@@ -6,7 +6,7 @@ use starling_placement::items::Items;
 use starling_placement::plan::CachedNode;
 use starling_placement::select::Purpose;
 use starling_placement::{Capacity, NodeFacts, Share, could_ever};
-use starling_wire::{JobSpec, NodeId, Restart};
+use starling_wire::{JobId, JobSpec, NodeId, Restart};
 
 use crate::context::Ctx;
 use crate::context::as_candidate;
@@ -63,4 +63,9 @@ pub(crate) fn tasks_per_node(spec: &JobSpec, facts: &NodeFacts<'_>) -> u32 {
         Ok(()) => u32::MAX,
     };
     Capacity::new(facts.capacity, Items::from_labels(facts.labels)).tasks_for(&demand, most)
+}
+
+/// The idempotency key of the job that starts a stopped one again.
+pub(crate) fn start_key(stopped: JobId) -> String {
+    format!("start-{stopped}")
 }

@@ -2,7 +2,8 @@
 //!
 //! A key begins with a letter for its kind, so that each kind is a range: `m` metadata, `j` job, `t` task, `h`
 //! allocation, `s` spec of a job with allocations, `o` observation, `l` granted lease, `c` tombstone, `v` volume home,
-//! `w` volume copy, `p` project, `a` proofs of a job. Values are CBOR with named fields, and older versions skip unknown ones.
+//! `w` volume copy, `p` project, `a` proofs of a job, `d` declaration.
+//! Values are CBOR with named fields, and older versions skip unknown ones.
 
 mod origin;
 pub(crate) mod proofs;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use starling_gossip::Seed;
 use starling_placement::items::AssignedItem;
 use starling_placement::{Priority, Resources};
+use starling_wire::declared::Entry;
 use starling_wire::removals::Removal;
 use starling_wire::sharing::ProjectEntry;
 use starling_wire::sizing::SizingReplica;
@@ -26,6 +28,7 @@ use starling_wire::{
     VolumeHome, codec,
 };
 
+use crate::declared::Key;
 use crate::effect::Save;
 use crate::epoch::FIRST_TERM;
 use crate::input::RecoveredTask;
@@ -203,6 +206,7 @@ pub(crate) struct Read {
     pub(crate) projects: Vec<ProjectEntry>,
     pub(crate) proofs: BTreeMap<JobId, Received>,
     pub(crate) removals: Vec<Removal>,
+    pub(crate) declarations: Vec<Entry>,
 }
 
 impl Saved {
@@ -249,6 +253,7 @@ impl Saved {
                 (_, Some(b"v/")) => read.volumes.push(value_of(value, "home of a volume")?),
                 (_, Some(b"w/")) => read.copies.push(value_of(value, "copy of a volume")?),
                 (_, Some(b"p/")) => read.projects.push(value_of(value, "project")?),
+                (_, Some(b"d/")) => read.declarations.push(value_of(value, "declaration")?),
                 (key, Some(b"t/")) => {
                     let id = task_of(key).ok_or(bad_key("task key"))?;
                     tasks.push((id, value_of::<TaskRow>(value, "task")?));
@@ -471,6 +476,15 @@ pub(crate) fn save_volume(home: &VolumeHome) -> Save {
 
 pub(crate) fn save_project(entry: &ProjectEntry) -> Save {
     put([b"p/".as_slice(), entry.name.as_bytes()].concat(), entry)
+}
+
+/// Stores or removes a row of the table of declarations.
+pub(crate) fn save_declaration(key: &Key, entry: Option<&Entry>) -> Save {
+    Save {
+        key: [b"d/".as_slice(), &codec::encode(key)].concat(),
+        value: entry.map(codec::encode),
+        lazy: false,
+    }
 }
 
 /// Stores the tombstone of a finished job.

@@ -1,7 +1,7 @@
 //! The names and IDs of a schedule's runs.
 
 pub use starling_wire::schedule::Times;
-use starling_wire::{JobId, JobSpec, RunOf, Schedule, StaticHash};
+use starling_wire::{JobId, JobSpec, RunOf, Schedule};
 
 /// Whether a pattern has a step without a range, such as `0/5`. Nodes before protocol version 7 cannot parse that.
 pub(crate) fn has_open_step(schedule: &Schedule) -> bool {
@@ -36,7 +36,7 @@ pub fn schedule_name(run: &JobSpec) -> &str {
 
 /// The spec that the runs of a scheduled job have in common.
 pub(crate) fn run_template(schedule: &JobSpec) -> JobSpec {
-    JobSpec {
+    let mut template = JobSpec {
         class: schedule.class_name(),
         schedule: None,
         run_of: None,
@@ -45,7 +45,9 @@ pub(crate) fn run_template(schedule: &JobSpec) -> JobSpec {
         key: String::new(),
         original: None,
         ..schedule.clone()
-    }
+    };
+    template.set_version(None);
+    template
 }
 
 /// The [`run_template`] from which a run was made. `None` unless its name and its last constraint are those of a run.
@@ -71,10 +73,7 @@ pub(crate) fn template_of(run: &JobSpec) -> Option<JobSpec> {
 pub(crate) fn run_id(run: &RunOf) -> JobId {
     let mut named = [run.job.0.to_be_bytes(), run.planned.to_be_bytes()].concat();
     named.extend(run.node.iter().flat_map(|node| node.0));
-    let StaticHash(digest) = StaticHash::of(&named);
-    let mut id = [0; 8];
-    id.copy_from_slice(&digest[..8]);
-    JobId(u64::from_be_bytes(id))
+    JobId(crate::table::short_hash(&named))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use rand::seq::IteratorRandom;
 use serde::Serialize;
 use starling_gossip::{Gossip, MemberState};
 use starling_wire::jobs::JobMessage;
-use starling_wire::{NodeId, codec};
+use starling_wire::{MAX_FRAME, NodeId, StaticHash, codec};
 
 use crate::context::Ctx;
 
@@ -22,11 +22,18 @@ pub(crate) trait Row: Clone + PartialEq + Serialize {
     const PER_MESSAGE: usize;
     /// Maximum number of peers to which a received row is forwarded.
     const FANOUT: usize = usize::MAX;
+    /// Whether only admins get the rows.
+    const IS_CONFIDENTIAL: bool = false;
 
     fn key(&self) -> Self::Key;
     /// Combines two rows with the same key. It is commutative, associative and idempotent.
     fn join(&self, other: &Self) -> Self;
     fn message(rows: Vec<Self>) -> JobMessage;
+
+    /// The encoded size in bytes, if [`Self::PER_MESSAGE`] rows can exceed a frame.
+    fn size(&self) -> usize {
+        0
+    }
 }
 
 #[derive(Debug)]
@@ -78,6 +85,7 @@ impl Ctx<'_> {
     /// Pushes changed rows, which came `from` a peer or from this node.
     pub(crate) fn push_rows<R: Row>(&mut self, rows: &[R], from: Option<NodeId>) {
         let mut peers = gossip_targets(self.gossip, from, R::SINCE);
+        peers.retain(|peer| !R::IS_CONFIDENTIAL || self.is_admin(peer));
         if from.is_some() && peers.len() > R::FANOUT {
             peers = peers.into_iter().sample(self.rng, R::FANOUT);
         }
@@ -87,7 +95,7 @@ impl Ctx<'_> {
     }
 
     pub(crate) fn send_rows<R: Row>(&mut self, rows: &[R], peer: NodeId) {
-        for chunk in rows.chunks(R::PER_MESSAGE) {
+        for chunk in chunks(rows) {
             self.send(peer, R::message(chunk.to_vec()));
         }
     }
@@ -109,4 +117,21 @@ pub(crate) fn gossip_targets(gossip: &Gossip, from: Option<NodeId>, since: u32) 
         .iter()
         .filter(|member| member.linked && member.fixed.is_some_and(|it| it.protocol >= since));
     peers.map(|member| member.node).collect()
+}
+
+/// Splits rows into the contents of messages.
+pub(crate) fn chunks<R: Row>(mut rows: &[R]) -> impl Iterator<Item = &[R]> {
+    std::iter::from_fn(move || {
+        let mut size = 0;
+        let fitting = rows.iter().take(R::PER_MESSAGE).take_while(|row| {
+            size += row.size();
+            size <= MAX_FRAME / 8 * 7
+        });
+        rows.split_off(..fitting.count().max(1))
+    })
+}
+
+/// The first eight bytes of the SHA-256.
+pub(crate) fn short_hash(bytes: &[u8]) -> u64 {
+    (u128::from_be_bytes(StaticHash::of(bytes).0) >> 64) as u64
 }

@@ -46,3 +46,8 @@ pub(crate) const fn knows_v9(fixed: &NodeStatic) -> bool {
 pub(crate) const fn knows_v10(fixed: &NodeStatic) -> bool {
     fixed.protocol >= 10
 }
+
+/// Whether a node supports version 11: declarations, and leases that span the versions of a service.
+pub(crate) const fn knows_v11(fixed: &NodeStatic) -> bool {
+    fixed.protocol >= 11
+}

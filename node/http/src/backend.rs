@@ -1,5 +1,7 @@
 //! The interface between the HTTP server and the rest of the daemon. Tests run the real server with a fake backend.
 
+#[doc(hidden)]
+pub mod projects;
 mod refs;
 
 use std::future::Future;
@@ -541,6 +543,12 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns this node's content store.
     fn store(&self) -> &Store;
+
+    /// `None` if the backend stores no declarations.
+    #[doc(hidden)]
+    fn declarations(&self) -> Option<&dyn projects::Projects> {
+        None
+    }
 
     /// Returns the join token.
     fn token(&self) -> impl Future<Output = Result<TokenView, ApiError>> + Send;

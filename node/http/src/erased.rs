@@ -18,6 +18,7 @@ use starling_content::{Part, Store};
 use starling_spec::JobSpec;
 use starling_types::NodeId;
 
+use crate::backend::projects::Projects;
 use crate::backend::{Backend, JobRef, LogsOf, OfferAnswer, StopTarget, TaskRef, VolumeChange};
 
 type Reply<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
@@ -29,12 +30,17 @@ macro_rules! erased_backend {
         /// Each method forwards to the [`Backend`] method of the same name and boxes its future.
         pub(crate) trait ErasedBackend: Send + Sync {
             fn store(&self) -> &Store;
+            fn declarations(&self) -> Option<&dyn Projects>;
             $(fn $method(&self, $($argument: $type),*) -> Reply<'_, $output>;)*
         }
 
         impl<B: Backend> ErasedBackend for B {
             fn store(&self) -> &Store {
                 Backend::store(self)
+            }
+
+            fn declarations(&self) -> Option<&dyn Projects> {
+                Backend::declarations(self)
             }
 
             $(fn $method(&self, $($argument: $type),*) -> Reply<'_, $output> {

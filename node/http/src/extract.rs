@@ -1,7 +1,7 @@
 //! Request extractors whose errors name the invalid field.
 
 use axum::body::Bytes;
-use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
+use axum::extract::{DefaultBodyLimit, FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::IntoResponse;
@@ -12,20 +12,23 @@ use crate::reply::Refusal;
 
 /// Maximum size of a request body in bytes, several times that of the largest job.
 pub(crate) const MAX_BODY: usize = 256 * 1024;
+/// The same for the services and files of a project.
+pub(crate) const MAX_DECLARATION: usize = 16 << 20;
 
 /// A JSON body, regardless of its content type.
-pub(crate) struct Body<T>(pub(crate) T);
+pub(crate) struct Body<T, const LIMIT: usize = MAX_BODY>(pub(crate) T);
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
+impl<S: Send + Sync, T: DeserializeOwned, const LIMIT: usize> FromRequest<S> for Body<T, LIMIT> {
     type Rejection = Refusal;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Refusal> {
+    async fn from_request(mut request: Request, state: &S) -> Result<Self, Refusal> {
+        DefaultBodyLimit::max(LIMIT).apply(&mut request);
         let bytes = Bytes::from_request(request, state).await.map_err(|error| {
             let text = error.body_text();
             if error.into_response().status() == StatusCode::PAYLOAD_TOO_LARGE {
                 ApiError::new(codes::TOO_LARGE, "the request is too large").with_remedy(format!(
                     "the maximum is {} KiB; upload larger input as a file",
-                    MAX_BODY / 1024
+                    LIMIT / 1024
                 ))
             } else {
                 ApiError::new(codes::BAD_REQUEST, text)

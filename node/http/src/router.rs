@@ -89,6 +89,7 @@ fn collected(describes: bool) -> OpenApiRouter<App> {
     Collector { router, describes }
         .routes(routes!(jobs::submit, jobs::list))
         .merge(deploy::routes())
+        .merge(crate::routes::declared::routes())
         .merge(lifecycle::routes())
         .merge(batch::routes())
         .merge(crate::routes::users::routes())

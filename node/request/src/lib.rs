@@ -6,6 +6,8 @@
 #![deny(unused_variables)]
 
 mod batch;
+#[doc(hidden)]
+pub mod confidential;
 mod container;
 mod copies;
 mod engine;
@@ -43,7 +45,7 @@ use crate::sizing::SizingFields;
 
 pub use batch::launch_from_request;
 pub use from_spec::request_from_spec;
-pub use project::{amount, project_settings};
+pub use project::{amount, check_project_name, project_settings};
 pub use schedule::fill_in_time_zone;
 #[doc(hidden)]
 pub use scheduling::scheduling_request;

@@ -31,6 +31,12 @@ pub fn amount(resource: &str, amount: &Quantity) -> Result<u64, ApiError> {
     }
 }
 
+/// Checks the length and characters of a project's name.
+#[doc(hidden)]
+pub fn check_project_name(name: &str) -> Result<(), ApiError> {
+    parse::name("project", Some(name.to_owned())).map(drop)
+}
+
 /// Applies a change to a project's weight, in thousandths, and its quota.
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 pub fn project_settings(

@@ -3,7 +3,8 @@
 use starling_api::quantity::AUTO;
 use starling_api::{ApiError, Quantity, Reservation, TargetRequest};
 use starling_spec::sizing::{AUTO_CPU, AUTO_MEMORY, Bounds};
-use starling_spec::{JobSpec, PerformanceTarget, Restart, Sizing};
+use starling_spec::version::Transition;
+use starling_spec::{JobSpec, PerformanceTarget, Sizing};
 
 /// Maximum rate and total, in units of progress.
 const MAX_UNITS: f64 = 1e15;
@@ -162,15 +163,6 @@ pub(crate) fn into_request(sizing: &Sizing) -> SizingFields {
 
 /// Whether a job can change from `current` to `next` without a restart. Both must have been converted from requests.
 pub fn is_retarget(current: &JobSpec, next: &JobSpec) -> bool {
-    // As in any other change, dependencies and update settings do not count.
-    let mut next = JobSpec {
-        after: current.after.clone(),
-        update: current.update.clone(),
-        ..next.clone()
-    };
-    next.pipeline.jobs.clone_from(&current.pipeline.jobs);
-    let can_scale = current.restart == Restart::Always;
-    current.schedule.is_none()
-        && (can_scale || current.count == next.count)
-        && current.is_retargeted_by(&next)
+    let is_sized = !current.sizing.is_default() && current.schedule.is_none();
+    is_sized && current.transition_to(next) <= Transition::Retarget
 }

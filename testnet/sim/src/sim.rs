@@ -10,6 +10,7 @@ mod batch;
 mod byzantine;
 mod canary;
 mod controls;
+mod declared;
 mod disk;
 mod effects;
 mod execute;
@@ -39,6 +40,7 @@ mod volumes;
 mod world;
 
 pub(crate) use backups::Backup;
+pub use declared::UNFETCHABLE;
 pub use disk::{Condition, Disk};
 pub use execute::{Durations, End, Runs, SLOW_STOP};
 pub use machine::{Machine, Machines};

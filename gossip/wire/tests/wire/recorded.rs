@@ -5,6 +5,7 @@
 
 mod after;
 mod batch;
+mod declared;
 mod gossip;
 mod proofs;
 mod removals;
@@ -391,7 +392,10 @@ fn samples() -> Vec<(&'static str, Message)> {
     let jobs = jobs().into_iter().chain(scouts::messages());
     let jobs = jobs.chain(updates::messages()).chain(runs::messages());
     let jobs = jobs.chain(sharing::messages()).chain(sizing::messages());
-    let jobs = jobs.chain(removals::messages()).chain(batch::messages());
+    let jobs = jobs
+        .chain(removals::messages())
+        .chain(batch::messages())
+        .chain(declared::messages());
     let jobs = jobs.chain(trust::messages());
     let jobs = jobs.map(|(name, m)| (name, Message::Jobs(m)));
     let others = after::messages().into_iter().chain(proofs::messages());

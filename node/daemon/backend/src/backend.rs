@@ -17,7 +17,9 @@ use starling_api::{
     VolumeView, WhyView, codes,
 };
 use starling_content::{Part, Store};
+use starling_engine::declared::Edit;
 use starling_http::backend::OfferAnswer;
+use starling_http::backend::projects::Projects;
 use starling_http::{Backend, JobRef, Listeners, LogsOf, StopTarget, TaskRef, VolumeChange};
 use starling_peer::batch::BatchRequest;
 use starling_peer::call;
@@ -48,16 +50,15 @@ impl Cluster {
 impl Backend for Cluster {
     async fn submit(&self, mut spec: JobSpec) -> Result<Submitted, ApiError> {
         self.local.secrets.pin(&mut spec).await?;
-        let warnings = self.resolve_image(&mut spec).await;
-        let turn = match &spec.key[..] {
+        let mut warnings = self.resolve_image(&mut spec).await;
+        let _guard = match &spec.key[..] {
             "" => None,
-            key => Some(self.keys.begin(key)?),
+            _ => match self.reserve_key(&spec).await? {
+                (_, Some(submitted)) => return Ok(submitted),
+                (guard, None) => Some(guard),
+            },
         };
-        if turn.is_some()
-            && let Some(submitted) = self.submitted_before(&spec).await?
-        {
-            return Ok(submitted);
-        }
+        warnings.extend(self.namesake_warning(&spec).await);
         let has_files = spec.contents().next().is_some();
         // Protects the files from eviction until the accepted job pins them.
         let held = self.contents.check_files(&spec).await?;
@@ -142,7 +143,13 @@ impl Backend for Cluster {
         match &target {
             StopTarget::Job(job) => {
                 let (id, owner) = self.find(job).await?;
-                self.ask(&owner, call::StopJob(id)).await
+                self.recording(
+                    id,
+                    &owner,
+                    Edit::stop(),
+                    self.ask(&owner, call::StopJob(id)),
+                )
+                .await
             }
             StopTarget::Task(task) => {
                 let (id, owner) = self.find_task(task).await?;
@@ -461,6 +468,10 @@ impl Backend for Cluster {
 
     async fn read_part(&self, node: NodeId, part: Part) -> Result<Vec<u8>, ApiError> {
         self.contents.read_part(node, part).await
+    }
+
+    fn declarations(&self) -> Option<&dyn Projects> {
+        Some(self)
     }
 
     fn store(&self) -> &Store {

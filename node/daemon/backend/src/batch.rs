@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use starling_api::{ApiError, JobState, OfferAnswered, OfferQuery, Offers, Retried, codes};
 use starling_content::Hold;
+use starling_engine::declared::Edit;
 use starling_engine::{Command, CommandError, Engine, Reply};
 use starling_http::backend::OfferAnswer;
 use starling_http::{JobRef, TaskRef};
@@ -103,7 +104,15 @@ impl Cluster {
         let response = match owner {
             Owner::Local => self.local.batch(&self.contents, None, job, request).await,
             Owner::Remote(node) => {
-                starling_peer::ask(&self.net, node, &call::Batch(job, request)).await
+                let call = call::Batch(job, request);
+                let response = starling_peer::ask(&self.net, node, &call);
+                match call.1 {
+                    BatchRequest::Scale { count, .. } => {
+                        self.recording(job, &owner, Edit::scale(Some(count)), response)
+                            .await
+                    }
+                    _ => response.await,
+                }
             }
         };
         Ok((job, response?))

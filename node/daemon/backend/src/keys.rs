@@ -1,10 +1,15 @@
 //! Idempotency keys. A client that gets no response to a submit retries with the same key, at any node, and receives
 //! the job that was accepted the first time. The key is part of the job, so every node with the job's record knows it
 //! for as long as the job exists.
+//!
+//! A node reserves the key before it asks the others, so of two concurrent submits at least one sees the other. Nodes that
+//! cannot reach each other derive the same job ID from the key.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use futures::future::join_all;
 use starling_api::{ApiError, JobDetail, Submitted, codes};
 use starling_engine::Engine;
 use starling_peer::call;
@@ -18,6 +23,9 @@ use crate::Cluster;
 /// The field named in errors.
 const FIELD: &str = "Idempotency-Key";
 
+/// Maximum number of attempts to reserve a key.
+const MAX_ATTEMPTS: u64 = 8;
+
 /// The keys of the submits in progress on this node.
 #[derive(Clone, Debug, Default)]
 pub struct Keys(Arc<Mutex<BTreeSet<String>>>);
@@ -29,15 +37,19 @@ pub(crate) struct KeyGuard {
     key: String,
 }
 
+fn in_progress() -> ApiError {
+    let text = "a submit with this idempotency key is already in progress";
+    ApiError::new(codes::BUSY, text)
+        .with_field(FIELD)
+        .with_remedy("retry in a moment")
+}
+
 impl Keys {
     /// Reserves a key. Fails if a submit with the same key is in progress.
-    pub(crate) fn begin(&self, key: &str) -> Result<KeyGuard, ApiError> {
+    fn begin(&self, key: &str) -> Result<KeyGuard, ApiError> {
         let mut keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !keys.insert(key.to_owned()) {
-            let text = "a submit with this idempotency key is already in progress";
-            return Err(ApiError::new(codes::BUSY, text)
-                .with_field(FIELD)
-                .with_remedy("retry in a moment"));
+            return Err(in_progress());
         }
         Ok(KeyGuard {
             keys: self.clone(),
@@ -54,8 +66,24 @@ impl Drop for KeyGuard {
 }
 
 impl NodeService {
+    /// Like [`Self::job_of_key`], but fails while this node may be about to create that job.
+    pub(crate) async fn answer_for_key(&self, key: String) -> Result<Option<JobDetail>, ApiError> {
+        let is_reserved = self
+            .keys
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .contains(&key);
+        match self.job_of_key(key).await? {
+            found if is_reserved && found.as_ref().is_none_or(|it| it.copies == 0) => {
+                Err(in_progress())
+            }
+            found => Ok(found),
+        }
+    }
+
     /// The job on this node that was submitted with this key.
-    pub(crate) async fn job_of_key(&self, key: String) -> Result<Option<JobDetail>, ApiError> {
+    async fn job_of_key(&self, key: String) -> Result<Option<JobDetail>, ApiError> {
         let dates = self.clock.dates();
         self.read(move |engine: &Engine| {
             let job = engine.jobs().find(|job| job.spec.key == key)?;
@@ -66,17 +94,40 @@ impl NodeService {
 }
 
 impl Cluster {
-    /// The response to an earlier submit with the same key, if any.
-    pub(crate) async fn submitted_before(
+    /// Reserves the key of a submit in the cluster. Also returns the response to an earlier submit with that key, if any.
+    pub(crate) async fn reserve_key(
         &self,
         spec: &JobSpec,
-    ) -> Result<Option<Submitted>, ApiError> {
+    ) -> Result<(KeyGuard, Option<Submitted>), ApiError> {
+        for attempt in 1..=MAX_ATTEMPTS {
+            let guard = self.local.keys.begin(&spec.key)?;
+            match self.submitted_before(spec).await {
+                Err(error) if error.code == codes::BUSY => drop(guard),
+                earlier => return Ok((guard, earlier?)),
+            }
+            // Both nodes may have seen each other.
+            tokio::time::sleep(Duration::from_millis(rand::random_range(0..100 * attempt))).await;
+        }
+        Err(in_progress())
+    }
+
+    async fn submitted_before(&self, spec: &JobSpec) -> Result<Option<Submitted>, ApiError> {
         let mut known = self.local.job_of_key(spec.key.clone()).await?;
         if known.is_none() {
             // Older nodes reject the request, but they have no jobs with keys either.
             let request = call::Key(spec.key.clone());
-            let (answers, _) = self.ask_all(&request).await?;
-            known = answers.into_iter().find_map(|(_, job)| job);
+            let others = self.others().await?.into_iter();
+            let answers =
+                join_all(others.map(|(node, _)| starling_peer::ask(&self.net, node, &request)))
+                    .await;
+            let is_reserved = answers.iter().any(|it| {
+                it.as_ref()
+                    .is_err_and(|it| it.field.as_deref() == Some(FIELD))
+            });
+            known = answers.into_iter().flatten().flatten().next();
+            if known.is_none() && is_reserved {
+                return Err(in_progress());
+            }
         }
         let Some(known) = known else {
             return Ok(None);

@@ -9,6 +9,7 @@ mod anonymous_volumes;
 mod attempts;
 mod backend;
 mod batch;
+mod declared;
 mod exec;
 mod fault_plan;
 mod faults;
@@ -66,7 +67,7 @@ pub struct Cluster {
     pub net: Net,
     pub membership: Membership,
     pub me: NodeRef,
-    pub keys: Keys,
+
     pub data_dir: Arc<Path>,
 }
 

@@ -68,9 +68,20 @@ impl Cluster {
             JobState::Finished | JobState::Stopped => {}
         }
         let spec = spec_from_request(detail.spec)?;
+        // `down` removes the secrets that came from a file.
+        self.local.secrets.pin(&mut spec.clone()).await?;
         self.fetch_files(id, &name, &spec).await?;
         // Protects the files from eviction until the new job pins them.
         let _held = self.contents.check_files(&spec).await?;
+        if !job.is_name_of(&spec.project, &spec.name) && self.declares_another(&spec).await? {
+            // The engine would start the declared definition instead of this version.
+            let mut spec = spec;
+            spec.forget_finished_steps();
+            return Ok(Changed {
+                job: self.submit(spec).await?.job,
+                is_new: true,
+            });
+        }
         let started: Changed = self.ask(&owner, call::Start(id)).await?;
         if let (Some(_), Ok(job)) = (spec.contents().next(), started.job.parse()) {
             self.hand_over_files(job, &owner).await;

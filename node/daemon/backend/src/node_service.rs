@@ -31,6 +31,7 @@ use super::metrics;
 #[derive(Clone)]
 pub struct NodeService {
     pub handle: Handle,
+    pub keys: crate::Keys,
     /// The output of this node's tasks.
     pub logs: Logs,
     /// The canary's latest pressure reading.

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use starling_api::{
     ApiError, Change, Changed, EstimateView, PerformanceView, RequestsView, TaskUsageView, codes,
 };
+use starling_engine::declared::Edit;
 use starling_engine::sizing::SizingCommand;
 use starling_engine::{Command, Engine};
 use starling_http::JobRef;
@@ -11,6 +12,7 @@ use starling_peer::{PeerRequest, call};
 use starling_request::{is_retarget, spec_from_request};
 use starling_services::RecentRequests;
 use starling_views::performance;
+use starling_wire::declared::Verb;
 use starling_wire::{JobId, JobSpec};
 
 use super::Cluster;
@@ -108,8 +110,10 @@ impl Cluster {
         }
         let is_scaled = current.sizing.count.is_some() || current.count != next.count;
         let count = (next.sizing.count.is_none() && is_scaled).then_some(next.count);
-        let sizing = Box::new(next.sizing);
-        self.ask(&owner, call::Retarget(id, sizing)).await?;
+        let call = call::Retarget(id, Box::new(next.sizing.clone()));
+        let edit = Edit::define(Verb::Apply, &self.with_running_images(next).await?.0);
+        self.recording(id, &owner, edit, self.ask(&owner, call))
+            .await?;
         match count {
             Some(count) => self.change_at(id, &owner, Change::Scale(count)).await,
             None => Ok(unchanged_id(id.to_string())),
@@ -125,7 +129,13 @@ impl Cluster {
                 error.with_remedy("give it a `target` and a range such as count = \"2..8\"")
             );
         }
-        self.ask(&owner, call::Unpin(id)).await?;
+        self.recording(
+            id,
+            &owner,
+            Edit::scale(None),
+            self.ask(&owner, call::Unpin(id)),
+        )
+        .await?;
         Ok(unchanged_id(detail.summary.id))
     }
 

@@ -123,7 +123,7 @@ plain_calls! {
     Jobs => local.jobs(),
     Find(text) => local.find(&text),
     Job { id, tasks } => local.job(id, tasks),
-    Key(key) => local.job_of_key(key),
+    Key(key) => local.answer_for_key(key),
     Why(task) => local.why(task),
     WhyAt { task, at_ms } => local.why_at(task, at_ms),
     Cuts => local.account(),

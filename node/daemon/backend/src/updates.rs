@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use starling_api::{ApiError, Change, Changed, JobState, JobSummary, Submitted, codes};
+use starling_engine::declared::Edit;
 use starling_engine::{Command, Engine, Reply};
 use starling_http::JobRef;
 use starling_peer::call;
@@ -195,7 +196,14 @@ impl Cluster {
         owner: &Owner,
         change: Change,
     ) -> Result<Changed, ApiError> {
-        self.ask(owner, call::Change { job, change }).await
+        let changed = self.ask(owner, call::Change { job, change });
+        match change {
+            Change::Scale(count) => {
+                self.recording(job, owner, Edit::scale(Some(count)), changed)
+                    .await
+            }
+            _ => changed.await,
+        }
     }
 }
 

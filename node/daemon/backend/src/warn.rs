@@ -1,6 +1,7 @@
 //! Warnings for a submitted job that is less durable, available or isolated than the user may expect.
 
 use starling_engine::Engine;
+use starling_engine::declared::name_of;
 use starling_placement::{ClassId, Need, NodeFacts, could_ever};
 use starling_spec::labels::{MEMORY_CGROUP, MEMORY_CGROUP_REMEDY};
 use starling_wire::JobSpec;
@@ -31,6 +32,20 @@ pub(crate) fn warnings(policy: Partition, owners: usize, copies: u32) -> Vec<Str
         ));
     }
     warnings
+}
+
+/// The warnings for a definition that has just been declared.
+pub(crate) fn of_declared(engine: &Engine, spec: &JobSpec) -> Vec<String> {
+    let current = engine
+        .declarations()
+        .service(&name_of(spec))
+        .and_then(|it| it.current.as_ref());
+    let mut all = current
+        .map(|it| warnings(spec.partition, it.owners.len(), u32::MAX))
+        .unwrap_or_default();
+    all.extend(starling_views::presence::offline_warning(engine, spec));
+    all.extend(unenforced_memory_limit(engine, spec));
+    all
 }
 
 /// The warning for a job with a memory limit that could run on nodes that cannot enforce it.

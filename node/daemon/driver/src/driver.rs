@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::clones::CloneDetector;
 use super::decisions::Decisions;
+use super::fetches::Fetches;
 use super::journal::{Journal, Stored};
 use super::launch::{launch, to_task_event};
 use super::links::Links;
@@ -107,6 +108,7 @@ pub struct Driver {
     refusals: RefusalLog,
     clones: CloneDetector,
     decisions: Decisions,
+    fetches: Fetches,
     left: bool,
     /// Whether the daemon is exiting and leaving its tasks running.
     exiting: bool,
@@ -128,6 +130,7 @@ impl Driver {
             refusals: RefusalLog::default(),
             clones: CloneDetector::default(),
             decisions: Decisions::default(),
+            fetches: Fetches::default(),
             left: false,
             exiting: false,
             parts,
@@ -150,6 +153,7 @@ impl Driver {
                 self.parts.engine.tick(now, &mut fx);
                 self.execute(fx);
                 self.write();
+                self.fetches.follow(&self.parts.engine, &self.parts.stage);
                 if self.parts.journal.is_overfull() {
                     tracing::error!(
                         "disk writes have failed for so long that unsaved changes exceed the memory limit; exiting, \
@@ -191,6 +195,7 @@ impl Driver {
             Some(event) = self.parts.stage_events.recv() => self.exec_event(event, fx),
             Some(event) = self.parts.scraped.recv() => self.exec_event(event, fx),
             Some(event) = self.parts.volume_events.1.recv() => self.feed(Input::Volume(event), fx),
+            Some(step) = self.fetches.next() => self.parts.engine.step(self.parts.clock.now(), step, fx),
             Some(sample) = self.parts.sensors.next() => {
                 sample.into_iter().for_each(|input| self.feed(input, fx));
                 self.parts.sensors.follow(&self.parts.engine);
@@ -263,6 +268,13 @@ impl Driver {
                 }
             }
             Request::End => self.exiting = true,
+            Request::Step(step, answer) => {
+                self.last_request += 1;
+                self.waiting.insert(self.last_request, answer);
+                self.parts
+                    .engine
+                    .step(self.parts.clock.now(), step(self.last_request), fx);
+            }
             Request::Command(command, answer) => {
                 self.last_request += 1;
                 let request = self.last_request;

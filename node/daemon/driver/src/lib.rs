@@ -9,6 +9,7 @@ pub mod conditions;
 mod decisions;
 pub mod driver;
 pub mod faults;
+mod fetches;
 mod journal;
 pub mod launch;
 pub mod links;

@@ -63,19 +63,34 @@ impl Secrets {
     /// Writes a task's secrets to tmpfs and adds them to its launch. Waits until a holder provides them, and may be
     /// cancelled. The error is a message for users.
     pub async fn stage(&self, launch: &mut Launch, spec: &JobSpec) -> Result<(), String> {
-        let wait = self.0.waits.join(launch.task.job);
-        let turn = wait.turn.lock().await;
+        let values = self.values(launch.task, spec).await?;
+        self.0
+            .tmpfs
+            .give(launch, &values)
+            .map_err(|error| error.to_string())
+    }
+
+    /// Stores sealed copies of the secrets of a task that is about to be placed here.
+    pub async fn prefetch(&self, task: TaskId, spec: &JobSpec) -> Result<(), String> {
+        self.values(task, spec).await.map(drop)
+    }
+
+    async fn values<'a>(
+        &self,
+        task: TaskId,
+        spec: &'a JobSpec,
+    ) -> Result<Vec<(&'a SecretRef, Value)>, String> {
+        let wait = self.0.waits.join(task.job);
+        let _turn = wait.turn.lock().await;
         let mut values = Vec::new();
         for secret in &spec.secrets {
             let id = id_of(spec, secret);
             let id = id.ok_or("a secret of the job has no version; submit the job again")?;
-            let value = self.await_value(launch.task, &id, &wait).await;
+            let value = self.await_value(task, &id, &wait).await;
             *lock(&wait.reason) = None;
             values.push((secret, value.map_err(|error| error.to_string())?));
         }
-        drop(turn);
-        let given = self.0.tmpfs.give(launch, &values);
-        given.map_err(|error| error.to_string())
+        Ok(values)
     }
 
     /// Deletes the clear values of an allocation, if it has any.

@@ -41,7 +41,17 @@ pub(crate) fn uses(engine: &Engine) -> BTreeSet<Use> {
             })
         })
     });
-    all.collect()
+    // A revision keeps its versions for a rollback.
+    let declared = engine.declarations().definitions().flat_map(|spec| {
+        spec.secrets.iter().filter_map(|secret| {
+            Some(Use {
+                id: crate::host::id_of(spec, secret)?,
+                job: spec.name.clone(),
+                is_active: false,
+            })
+        })
+    });
+    all.chain(declared).collect()
 }
 
 /// The merged entries of the admins that responded.

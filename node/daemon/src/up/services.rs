@@ -31,7 +31,7 @@ use starling_placement::Policy;
 use starling_secrets::{SealingKey, Secrets};
 use starling_services as services;
 use starling_store::Store;
-use starling_transfer::{Contents, Stage, keep, keep_images};
+use starling_transfer::{Contents, Stage, keep, keep_declared, keep_images};
 use starling_trust::audit::Audit;
 use starling_trust::users::{ApiAddress, Users, advertised_hosts};
 use starling_volumes::VolumeTransfers;
@@ -130,6 +130,7 @@ pub(super) async fn run(
         data: VolumeData::new(rules.volumes(), executor.clone()),
     };
     let local = NodeService {
+        keys: Keys::default(),
         audit: audit.clone(),
         api: ApiAddress {
             bound: listeners.tcp_addr(),
@@ -158,7 +159,6 @@ pub(super) async fn run(
     let (stage, stage_events) = stage.map_err(failed)?;
     stage.catch_up(&engine).await;
     let cluster = Cluster {
-        keys: Keys::default(),
         contents: contents.clone(),
         local: local.clone(),
         net: net.clone(),
@@ -336,6 +336,7 @@ impl Services {
             )),
             tokio::spawn(local.secrets.clone().maintain()),
             tokio::spawn(keep(contents.clone())),
+            tokio::spawn(keep_declared(contents.clone())),
             tokio::spawn(keep_images(contents.clone())),
             tokio::spawn(serve(local, calls)),
         ];

@@ -8,15 +8,23 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use starling_engine::Engine;
+use starling_engine::declared::{Progress, name_of};
+use starling_wire::declared::{Entry, Service};
 use starling_wire::{Digest, JobFile, JobId, JobSpec, Restart};
 use tokio::time::Instant;
 
-use super::{Contents, Label};
+use super::{Contents, FetchError, Label};
 
 /// Interval between updates of the pinned content.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay before a failed fetch for a job is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
+/// Maximum delay between fetches of a declared file, which all nodes may have lost.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(3_600);
+/// Maximum size of the files of a running service that every admin keeps, in bytes.
+const MAX_CURRENT_FILES: u64 = 16 << 20;
+/// The same for a stopped service or an earlier revision.
+const MAX_EARLIER_FILES: u64 = 1 << 20;
 
 /// Pins needed content and fetches the missing files of owned jobs. Never returns.
 pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
@@ -26,6 +34,9 @@ pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
             if let Ok((mut pins, owned)) = contents.shared.handle.read(needed).await {
                 let shared = &contents.shared;
                 pins.extend(shared.results.retained(shared.clock.now()));
+                if let Ok(declared) = shared.handle.read(declared_content).await {
+                    pins.extend(declared.into_keys());
+                }
                 contents.store().pin(pins);
                 not_before.retain(|job, at| owned.contains_key(job) && *at > Instant::now());
                 for (job, files) in owned {
@@ -53,6 +64,88 @@ pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     })
+}
+
+/// The content that declarations refer to, each with whether every admin keeps it. Larger files stay on the node that
+/// has them only until their job exists.
+fn declared_content(engine: &Engine) -> BTreeMap<Digest, bool> {
+    let (table, mut all) = (engine.declarations(), BTreeMap::new());
+    for entry in table.entries() {
+        match entry {
+            Entry::Revision(revision) => all.extend(revision.source.map(|it| (it, true))),
+            Entry::Definition(_, spec) if spec.contents().next().is_some() => {
+                let size = spec
+                    .contents()
+                    .fold(0_u64, |sum, file| sum.saturating_add(file.size));
+                let service = table
+                    .service(&name_of(spec))
+                    .filter(|it| table.should_run(it));
+                let is_current = |it: &&Arc<Service>| {
+                    table
+                        .goal(it)
+                        .is_some_and(|goal| Arc::ptr_eq(&goal.spec, spec))
+                };
+                let is_shared = size
+                    <= if service.filter(is_current).is_some() {
+                        MAX_CURRENT_FILES
+                    } else {
+                        MAX_EARLIER_FILES
+                    };
+                if is_shared
+                    || service
+                        .filter(is_current)
+                        .is_some_and(|it| table.progress(it) != Progress::Applied)
+                {
+                    spec.contents()
+                        .for_each(|file| *all.entry(file.hash).or_default() |= is_shared);
+                }
+            }
+            _ => {}
+        }
+    }
+    all
+}
+
+/// Copies the small files of declarations to this node, so that it can create their jobs when all owners are lost.
+pub fn keep_declared(contents: Contents) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut retries: BTreeMap<Digest, (Instant, Duration)> = BTreeMap::new();
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let wanted = |it: &Engine| {
+                (!it.gossip().is_metered(&it.gossip().me())).then(|| declared_content(it))
+            };
+            let Ok(Some(mut missing)) = contents.shared.handle.read(wanted).await else {
+                continue;
+            };
+            missing.retain(|name, is_shared| *is_shared && !contents.store().is_whole(*name));
+            retries.retain(|name, _| missing.contains_key(name));
+            for name in missing.into_keys() {
+                let (at, delay) = retries
+                    .entry(name)
+                    .or_insert_with(|| (Instant::now(), POLL_INTERVAL));
+                if *at <= Instant::now()
+                    && let Err(error) = contents.fetch_declared(name).await
+                {
+                    tracing::debug!(%error, "cannot copy a file of a declaration");
+                    (*at, *delay) = (Instant::now() + *delay, MAX_RETRY_DELAY.min(*delay * 2));
+                }
+            }
+        }
+    })
+}
+
+impl Contents {
+    /// Asks each node once for content that a declaration refers to.
+    pub async fn fetch_declared(&self, name: Digest) -> Result<(), FetchError> {
+        let label = Label {
+            job: None,
+            task: None,
+            what: "a file of a project".to_owned(),
+            from: None,
+        };
+        self.fetch_within(name, &label, Duration::ZERO).await
+    }
 }
 
 /// Copies to this node the recorded images of the services and schedules that it owns. An image that no registry has

@@ -56,7 +56,7 @@ use rate_limit::RateLimit;
 pub use export::Offer;
 pub use fetch::{FetchError, Label};
 pub use image_dirs::ImageDirs;
-pub use keep::{keep, keep_images};
+pub use keep::{keep, keep_declared, keep_images};
 pub use stage::Stage;
 
 /// Maximum number of concurrent downloads.

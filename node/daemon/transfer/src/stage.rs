@@ -2,6 +2,7 @@
 //! starts the task. A stop cancels staging. The directory is deleted once the task's exit has been recorded.
 
 mod mounts;
+mod prefetch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, Permissions};

@@ -5,6 +5,7 @@
 pub mod class_table;
 pub mod classes;
 pub mod dates;
+pub mod declared;
 mod health;
 pub mod images;
 pub mod merge_jobs;

@@ -8,6 +8,7 @@ mod tables;
 
 use starling_gossip::Gossip;
 use starling_wire::batch::BatchMessage;
+use starling_wire::declared::DeclaredMessage;
 use starling_wire::jobs::{JobMessage, Refusal, Report};
 use starling_wire::proofs::{JobFacts, JobProof};
 use starling_wire::removals::RemovalMessage;
@@ -149,10 +150,29 @@ impl<'a> Screen<'a> {
             SharingMessage::Holds(holds) => {
                 holds.retain(|hold| hold.tasks == 0 || self.ownership(hold.job).is_some());
             }
+            SharingMessage::Declared(message) => return self.admit_declared(message),
             SharingMessage::Usage(entry, _) => return self.admit_project(entry),
             SharingMessage::Projects(all) => all.retain_mut(|entry| self.admit_project(entry)),
         }
         true
+    }
+
+    fn admit_declared(&mut self, message: &DeclaredMessage) -> bool {
+        match message {
+            // A question, and an answer whose handler compares the sender with the hosts that were asked.
+            DeclaredMessage::Orphans(_) | DeclaredMessage::Fetched(..) => true,
+            DeclaredMessage::Fetch(job, spec) => self.may_claim(*job, spec),
+            // Workers neither read nor write the table.
+            DeclaredMessage::Sum(_)
+            | DeclaredMessage::Buckets(..)
+            | DeclaredMessage::Entries(_)
+            | DeclaredMessage::Store(..)
+            | DeclaredMessage::Stored(_)
+            | DeclaredMessage::Locate(_)
+            | DeclaredMessage::Located(_)
+            | DeclaredMessage::HandOver(_)
+            | DeclaredMessage::Directions(..) => false,
+        }
     }
 
     fn admit_sizing(&mut self, message: &mut SizingMessage) -> bool {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::seq::IteratorRandom;
+use starling_wire::declared::{DeclaredMessage, Entry};
 use starling_wire::jobs::JobMessage;
 use starling_wire::removals::{Removal, RemovalMessage};
 use starling_wire::sharing::{ProjectEntry, SharingMessage};
@@ -14,6 +15,7 @@ use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
 use super::Engine;
 use crate::context::context;
 use crate::effect::Effects;
+use crate::owner::is_holder;
 use crate::table::Row;
 
 /// Interval at which the tables are compared with those of a random peer.
@@ -27,17 +29,20 @@ pub(super) enum Kind {
     Copies,
     Projects,
     Removals,
+    /// Only admins have it. It is large, so the owner compares it in parts.
+    Declarations,
     /// The membership log. Its entries depend on each other, so `trust` sends them.
     Log,
 }
 
 impl Kind {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::Log,
         Self::Homes,
         Self::Copies,
         Self::Projects,
         Self::Removals,
+        Self::Declarations,
     ];
 
     pub(super) const fn since(self) -> u32 {
@@ -46,6 +51,7 @@ impl Kind {
             Self::Copies => VolumeCopy::SINCE,
             Self::Projects => ProjectEntry::SINCE,
             Self::Removals => Removal::SINCE,
+            Self::Declarations => Entry::SINCE,
             Self::Log => 10,
         }
     }
@@ -67,6 +73,7 @@ impl Engine {
             Kind::Copies => self.volumes.copies.is_empty(),
             Kind::Projects => self.projects.entries.is_empty(),
             Kind::Removals => self.removals.entries.is_empty(),
+            Kind::Declarations => self.declarations().is_empty(),
             Kind::Log => self.trust_log().is_empty(),
         }
     }
@@ -79,6 +86,7 @@ impl Engine {
             Kind::Removals => {
                 JobMessage::Removals(RemovalMessage::Sum(self.removals.sum(), is_reply))
             }
+            Kind::Declarations => DeclaredMessage::Sum(self.declarations().sum()).into(),
             Kind::Log => JobMessage::Trust(Box::new(TrustMessage::Sum(self.trust_log().sum()))),
         }
     }
@@ -131,7 +139,11 @@ impl Engine {
             .collect::<Vec<_>>()
         {
             for kind in Kind::ALL {
-                if kind.since() <= protocol && (asks_for_all || self.has_rows(kind)) {
+                let is_shared = !matches!(kind, Kind::Declarations)
+                    || [peer, self.gossip.me()]
+                        .iter()
+                        .all(|it| is_holder(it, &self.gossip));
+                if is_shared && kind.since() <= protocol && (asks_for_all || self.has_rows(kind)) {
                     let message = self.checksum(kind, false);
                     self.split(now, fx).2.send(peer, message);
                 }
@@ -154,7 +166,7 @@ impl Engine {
             Kind::Copies => ctx.send_rows(&self.volumes.copies.known.rows(), peer),
             Kind::Projects => ctx.send_rows(&self.projects.entries.rows(), peer),
             Kind::Removals => ctx.send_rows(&self.removals.entries.rows(), peer),
-            Kind::Log => {}
+            Kind::Declarations | Kind::Log => {}
         }
         self.touched = true;
         if asks {

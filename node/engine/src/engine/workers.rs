@@ -20,13 +20,20 @@ use crate::proofs::transport::Presented;
 use crate::proofs::{ClaimProof, ProofError};
 
 fn has_job(owner: &Owner, host: &Host, id: JobId) -> bool {
-    owner.remembers(id) || host.owners_of(id).is_some()
+    owner.remembers(id) || host.owners_of(id).is_some() || host.fetched_spec(id).is_some()
 }
 
 impl Engine {
     /// The evidence that an owner has placed a job on this node. `None` if the job has no allocation here.
     pub fn claim_proof(&self, job: JobId) -> Option<ClaimProof> {
-        Some(self.proofs.claim_proof(job, self.host.spec(&job)?))
+        Some(
+            self.proofs.claim_proof(
+                job,
+                self.host
+                    .spec(&job)
+                    .or_else(|| self.host.fetched_spec(job))?,
+            ),
+        )
     }
 
     /// Returns the spec of a job if `host` is an admin, or if an admin has signed the job and an owner has placed it on
@@ -149,6 +156,11 @@ impl Engine {
         let mut remedy = "run the command on an admin node";
         let (action, job) = match command {
             Command::Submit(spec) => ("submit or update jobs", spec.replaces),
+            Command::CancelUpdate(job)
+                if self.job(*job).is_some_and(|it| it.spec.version().is_some()) =>
+            {
+                ("roll back updates", Some(*job))
+            }
             Command::Start(job) => ("start jobs", Some(*job)),
             Command::Batch(BatchCommand::Launch { task, .. }) => ("launch tasks", Some(task.job)),
             Command::SetProject { .. } => ("change projects", None),

@@ -1,5 +1,6 @@
 //! Starting and stopping tasks: delayed starts, timeouts and recovery after a restart.
 
+mod fetches;
 mod found;
 pub(super) mod frameworks;
 mod restore;
@@ -25,6 +26,7 @@ pub(super) struct Workloads {
     cold_start: Option<Time>,
     delayed: DelayedStarts,
     frameworks: Frameworks,
+    fetches: fetches::Fetches,
     /// When running tasks time out.
     timeouts: BTreeSet<(Time, TaskId, Epoch)>,
 }

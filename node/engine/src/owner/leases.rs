@@ -2,7 +2,7 @@
 
 pub(super) mod grants;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::{Epoch, JobId, NodeId, TaskId, Time};
@@ -14,10 +14,17 @@ use crate::saved::{self, GrantRow};
 /// The host that a task is leased to.
 type Grant = lease::Grant<NodeId, Time>;
 
+/// A service across its versions, and a task's index.
+type Replica = (u64, u32);
+
 /// The leases that this node has granted. A task is leased to one host at a time.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     grants: BTreeMap<TaskId, Grant>,
+    /// The job that has the grant for each replica of a service. It outlasts the job's record until the grant expires.
+    replicas: BTreeMap<Replica, JobId>,
+    /// Deleted jobs that still have grants.
+    deleted: BTreeSet<JobId>,
     /// Number of grants per job that are not yet on disk.
     unsaved: BTreeMap<JobId, u32>,
 }
@@ -42,6 +49,7 @@ impl Leases {
         now: Time,
         until: Time,
     ) -> lease::Answer {
+        self.deleted.remove(&task.job);
         let mut grant = self.grants.remove(&task);
         let answer = lease::ask(&mut grant, placement, now, until);
         if let Some(grant) = grant {
@@ -51,6 +59,29 @@ impl Leases {
             *self.unsaved.entry(task.job).or_default() += 1;
         }
         answer
+    }
+
+    /// Gives a replica to a version of its service, unless the grant to another version is still valid.
+    fn assign(&mut self, replica: Replica, task: TaskId, now: Time, saves: &mut Vec<Save>) -> bool {
+        if let Some(&job) = self.replicas.get(&replica).filter(|job| **job != task.job) {
+            let other = TaskId { job, ..task };
+            if self.grants.get(&other).is_some_and(|it| it.until > now) {
+                return false;
+            }
+            // After a restart both rows would count as valid.
+            self.grants.remove(&other);
+            saves.push(saved::forget_grant(other));
+        }
+        self.replicas.insert(replica, task.job);
+        true
+    }
+
+    /// Whether a task of this job has ever been leased.
+    fn has_granted(&self, job: JobId) -> bool {
+        self.grants
+            .range(TaskId { job, index: 0 }..)
+            .next()
+            .is_some_and(|it| it.0.job == job)
     }
 
     fn has_unsaved(&self, job: JobId) -> bool {
@@ -76,17 +107,27 @@ impl Leases {
         }
     }
 
-    /// Removes a job's grants. Returns the deletions of their rows.
-    pub(super) fn forget_job(&mut self, job: JobId) -> Vec<Save> {
+    /// Removes the expired grants of this and other deleted jobs. Returns the deletions of their rows.
+    pub(super) fn forget_job(&mut self, job: JobId, now: Time) -> Vec<Save> {
         self.unsaved.remove(&job);
-        let task = |index| TaskId { job, index };
-        let granted = self.grants.range(task(0)..=task(u32::MAX));
-        let tasks: Vec<TaskId> = granted.map(|(task, _)| *task).collect();
-        let forget = |task| {
-            self.grants.remove(&task);
-            saved::forget_grant(task).lazy()
-        };
-        tasks.into_iter().map(forget).collect()
+        self.deleted.insert(job);
+        let mut saves = Vec::new();
+        self.deleted.retain(|&job| {
+            let tasks = TaskId { job, index: 0 }..=TaskId {
+                job,
+                index: u32::MAX,
+            };
+            let expired = self
+                .grants
+                .extract_if(tasks.clone(), |_, grant| grant.until <= now);
+            saves.extend(expired.map(|(task, _)| saved::forget_grant(task).lazy()));
+            self.grants.range(tasks).next().is_some()
+        });
+        if !saves.is_empty() {
+            self.replicas
+                .retain(|&(_, index), &mut job| self.grants.contains_key(&TaskId { job, index }));
+        }
+        saves
     }
 }
 
@@ -133,7 +174,7 @@ mod tests {
         assert!(leases.has_unsaved(JobId(1)));
         leases.on_saved(JobId(1));
         assert!(!leases.has_unsaved(JobId(1)));
-        assert_eq!(leases.forget_job(JobId(1)).len(), 2);
+        assert_eq!(leases.forget_job(JobId(1), Time(u64::MAX)).len(), 2);
         assert!(leases.has_unsaved(JobId(2)));
     }
 }

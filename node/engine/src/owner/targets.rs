@@ -29,6 +29,7 @@ use crate::versions::knows_v9;
 use meters::Meters;
 use record::Record;
 use service::Scaler;
+pub(super) use settings::retargeted;
 
 pub(super) use sizes::choose_first_size;
 

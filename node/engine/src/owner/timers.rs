@@ -65,6 +65,12 @@ pub(super) enum Timer {
     KeepAlive(JobId),
     /// An offer lapses, or its launch or withdrawal is resent.
     Offer(TaskId, Epoch),
+    /// All declared services are checked.
+    Sweep,
+    /// The declared services that wait for something are checked.
+    Reconcile,
+    /// A command waits for the disks of other admins.
+    Declaration(u64),
 }
 
 /// Pending timers. Timers that are due at the same time fire in the order of [`Timer`].

@@ -27,6 +27,8 @@ use moves::Moves;
 use prerequisites::Prerequisites;
 use rebalance::Rebalancing;
 use runs::RunLookups;
+pub(super) use schedule::cluster_date;
+pub(super) use submit::{check_feasible, normalize};
 use updates::Updates;
 
 /// Number of restarts after which the previous version is no longer kept beyond its retention.

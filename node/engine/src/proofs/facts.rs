@@ -45,7 +45,7 @@ pub(super) fn facts_of(job: &Job) -> JobFacts {
 
 /// The digest of a spec without the values that owners choose: the count, sizes, target and ranges of a job with sizing
 /// settings, and the remaining prerequisites of a run.
-fn digest(spec: &JobSpec) -> Fingerprint {
+pub(crate) fn digest(spec: &JobSpec) -> Fingerprint {
     if spec.sizing.is_default() && spec.run_of.is_none() {
         return Fingerprint::of_spec(spec);
     }

@@ -74,8 +74,19 @@ impl Containers {
         }
         let mut from_peers = container.clone();
         from_peers.pull = Pull::Never;
-        let task = TaskId { job, index: 0 };
-        match ensure(&self.shared, &client, &from_peers, task).await {
+        self.fetch_image(&from_peers, job).await
+    }
+
+    /// Gets a container's image as the start of a task would.
+    #[doc(hidden)]
+    pub async fn fetch_image(
+        &self,
+        container: &Container,
+        job: JobId,
+    ) -> Result<(), PrefetchError> {
+        let client = self.shared.client.borrow().clone();
+        let client = client.ok_or(PrefetchError::NoEngine)?;
+        match ensure(&self.shared, &client, container, TaskId { job, index: 0 }).await {
             Ok(_) => Ok(()),
             Err(StartError::Unreachable(_)) => Err(PrefetchError::NoEngine),
             Err(StartError::Refused(reason)) => Err(PrefetchError::Unavailable(reason)),

@@ -116,6 +116,12 @@ pub(crate) const ROUTES: &[(&str, Access, Audited)] = &[
     ("GET /v1/projects",                  Viewer,       Read),
     ("POST /v1/projects/set",             Admin,        Change("set project")),
     ("POST /v1/projects/{name}/down",     Project,      Change("stop project")),
+    ("POST /v1/projects/{name}/stop",     Project,      Change("stop services")),
+    ("GET /v1/projects/{name}/declared",  Viewer,       Read),
+    ("POST /v1/projects/{name}/declared", Project,      Change("declare services")),
+    ("GET /v1/projects/{name}/history",   Project,      Read),
+    ("GET /v1/projects/{name}/source",    Project,      Read),
+    ("POST /v1/projects/{name}/rollback", Project,      Change("roll back project")),
     ("GET /v1/allocations",               Viewer,       Read),
     ("POST /v1/rebalance",                Admin,        Change("rebalance")),
 

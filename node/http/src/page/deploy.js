@@ -107,7 +107,9 @@ function planCard(draft) {
     table(steps.map((step, at) => ({ ...step, at })), {
       Job: (step) => (step.job ? link(href(`job/${step.job}`), step.name || step.job) : step.name || "(no name)"),
       Action: (step) => badge(ACTION_LEVELS[step.action] ?? "idle", step.action),
-      Changes: (step) => (step.action === "kept" ? "not in the file" : step.description.replace(new RegExp(`^${step.action}[:;,]? ?`), "")),
+      Changes: (step) => h("div", {},
+        step.action === "kept" ? "not in the file" : step.description.replace(new RegExp(`^${step.action}[:;,]? ?`), ""),
+        ...(step.differences ?? []).map((it) => h("div", {}, h("code", {}, `${it.key}: ${it.old} → ${it.new}`)))),
     }, { key: (step) => step.at, isPaged: false, empty: "The file has no jobs." }),
     !draft.progress && h("div", { class: "tools" }, !changes && note("The cluster already matches this file."),
       h("div", { class: "actions" }, changes && button("Apply", () => apply(draft), { class: stops ? "primary danger" : "primary" }))));

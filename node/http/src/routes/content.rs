@@ -261,7 +261,7 @@ async fn read(body: Body, most: usize) -> Reply<Bytes> {
     })
 }
 
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     store: &Store,
     work: impl FnOnce(Store) -> Result<T, ContentError> + Send + 'static,
 ) -> Reply<T> {

@@ -9,11 +9,12 @@ use starling_api::{
     Answer, ApiError, Change, Changed, ImageStatus, JobDetail, JobRequest, JobSummary, LogEntry,
     LogOptions, ScalePool, Stopped, Submitted, Triggered, clipped,
 };
+use starling_request::confidential::hide_values;
 use starling_request::spec_from_request;
 use starling_types::JobId;
 use utoipa::IntoParams;
 
-use crate::access::{Caller, check_job, hide_values};
+use crate::access::{Caller, check_job};
 use crate::backend::{LogsOf, StopTarget, TaskRef};
 use crate::extract::{Body, Params, Segment};
 use crate::reply::Reply;

@@ -8,6 +8,7 @@
 pub(crate) mod batch;
 pub(crate) mod classes;
 pub(crate) mod content;
+pub(crate) mod declared;
 pub(crate) mod deploy;
 pub(crate) mod events;
 pub(crate) mod faults;

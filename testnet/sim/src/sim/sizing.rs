@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use starling_engine::declared::Change;
 use starling_engine::sizing::{MEASUREMENT_INTERVAL, Resize, SizingCommand};
 use starling_engine::{Command, Event, EventKind, Input, Job, JobState};
 use starling_placement::Resources;
@@ -114,6 +115,33 @@ impl World {
             .get(&spec.name)
             .map_or(&[][..], Vec::as_slice)
             .iter()
+    }
+
+    /// Records the ranges and counts that a user declares.
+    pub(super) fn audit_declaration(&mut self, change: &Change) {
+        match change {
+            Change::Apply(apply) => {
+                for spec in apply.jobs.iter().filter(|it| !it.sizing.is_default()) {
+                    self.sizing
+                        .specified
+                        .entry(spec.name.clone())
+                        .or_default()
+                        .push(spec.sizing.clone());
+                }
+            }
+            Change::Edit((_, name), edit) => {
+                if let (Some(Some(count)), Some(all)) =
+                    (edit.count, self.sizing.specified.get_mut(name))
+                {
+                    let mut pinned = all[0].clone();
+                    pinned.count = pinned.count.map(|_| Bounds::new(count, Some(count)));
+                    all.push(pinned);
+                }
+            }
+            Change::Down(_) => {}
+        }
+        self.sizing.last_command = self.now;
+        self.audit_disturbance();
     }
 
     /// Records the settings in a command, and the sequence number of a request to resize.

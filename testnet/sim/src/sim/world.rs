@@ -1,6 +1,6 @@
 //! The world: machines, a network, and one event queue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use starling_engine::{
 };
 use starling_gossip::Seed;
 use starling_placement::Resources;
-use starling_wire::{Message, NodeId, TaskId, Time};
+use starling_wire::{JobId, Message, NodeId, TaskId, Time};
 use twox_hash::XxHash3_64;
 
 use super::agenda::Agenda;
@@ -118,6 +118,8 @@ pub struct World {
     pub(super) tally: Tally,
     /// Frames that wait for a link, by sender and receiver.
     pub(super) outboxes: BTreeMap<(u32, u32), Vec<Vec<u8>>>,
+    /// The jobs whose content each machine is fetching.
+    pub(super) fetches: BTreeSet<(u32, JobId)>,
     pub(super) fates: Fates,
     pub(super) audit: Audit,
     pub(super) sizing: SizingAudit,
@@ -134,7 +136,7 @@ pub struct World {
     pub(super) queue: Queue,
     pub(super) ahead: Option<Lookahead>,
     pub(super) requests: RequestId,
-    digest: XxHash3_64,
+    pub(super) digest: XxHash3_64,
     handled: u64,
     /// Number of events since time last advanced, for detecting livelock.
     same_instant: usize,
@@ -188,6 +190,7 @@ impl World {
             signers: signers.collect(),
             tally: Tally::default(),
             outboxes: BTreeMap::new(),
+            fetches: BTreeSet::new(),
             fates: Fates::default(),
             audit: Audit::default(),
             sizing: SizingAudit::default(),
@@ -364,6 +367,7 @@ impl World {
             .retain(|_, runs| runs.job.is_some() || !runs.is_fetching(self.now));
         machine.life += 1;
         self.outboxes.retain(|(from, _), _| *from != at);
+        self.fetches.retain(|(host, _)| *host != at);
     }
 
     pub(super) fn push(&mut self, at: Time, machine: u32, what: Action) {
@@ -469,6 +473,7 @@ impl World {
             // Other ticks were superseded by an earlier deadline, and would only multiply.
             Action::Tick if machine.wake == Some(next.at) => self.tick(at),
             Action::Tick => {}
+            Action::Step(step) => self.feed_step(at, *step),
             Action::Written(number) => self.written(at, number),
             Action::DiskDue => self.write_next(at),
             Action::RunnerReturns => self.runner_returns(at),
@@ -517,6 +522,7 @@ impl World {
         if !fx.is_empty() {
             self.carry_out(at, fx);
         }
+        self.begin_fetches(at);
         self.schedule(at);
         self.check(at);
     }
@@ -546,6 +552,7 @@ impl World {
             if !fx.is_empty() {
                 self.carry_out(at, fx);
             }
+            self.begin_fetches(at);
         }
         self.schedule(at);
     }

@@ -87,12 +87,13 @@ fn an_invalid_step_is_refused_with_its_line() {
 
 #[test]
 fn shrinking_removes_what_a_failure_does_not_need() {
-    let text = "zones count=2\nservice j0 n0 count=1 cpu=100 at-most-once project=1\nwait ms=3000\ncordon n2\nupdate j0 n0";
+    let needed = "service j0 n0 count=1 cpu=100\nwait ms=3000\npartition n0\nscale j0 n0 count=4\nwait ms=3000\nscale j0 n1 count=2\n";
+    let text = format!(
+        "nodes 3\nzones count=2\n{}cordon n2",
+        needed.replace("cpu=100", "cpu=100 spread")
+    );
     let plan: Plan = text.parse().unwrap();
     let failure = plan.check(Strictness::Strict).unwrap_err();
     let (plan, _) = plan.shrink(failure, Strictness::Strict, &|| false);
-    assert_eq!(
-        plan.to_string(),
-        "seed 0\nnodes 1\nservice j0 n0 count=1 cpu=100 at-most-once\nwait ms=3000\nupdate j0 n0\n"
-    );
+    assert_eq!(plan.to_string(), format!("seed 0\nnodes 2\n{needed}"));
 }

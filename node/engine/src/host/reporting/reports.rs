@@ -19,7 +19,7 @@ use crate::job::is_task_ready;
 /// while messages were lost.
 const MISSED_AUDITS: u32 = 3;
 
-fn audit_timeout(ctx: &Ctx<'_>) -> Duration {
+pub(super) fn audit_timeout(ctx: &Ctx<'_>) -> Duration {
     ctx.config.audit * MISSED_AUDITS * stride(ctx.gossip)
 }
 

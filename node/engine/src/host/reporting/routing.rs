@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_wire::declared::Orphan;
 use starling_wire::replicas::{Acting, MAX_OWNERS, MAX_REPLICAS_PER_MESSAGE};
-use starling_wire::{JobId, NodeId, TaskId};
+use starling_wire::{JobId, NodeId, Outcome, TaskId};
 
+use super::reports::audit_timeout;
 use crate::context::Ctx;
+use crate::declared::name_of;
 use crate::host::Host;
 use crate::host::placements::Stage;
 use crate::invariant::violated;
@@ -97,6 +100,62 @@ impl Host {
             if newer {
                 // It may have received the last reports before it knew that it acts.
                 self.report_job(item.job);
+            }
+        }
+    }
+
+    /// The services of projects that run here, and whose owners are gone or have forgotten them.
+    pub(crate) fn orphans(&self, ctx: &Ctx<'_>) -> Vec<Orphan> {
+        let orphans = self.jobs.iter().filter_map(|(job, entry)| {
+            let spec = entry
+                .spec
+                .as_ref()
+                .filter(|it| it.is_declarable() && self.is_orphan(*job, ctx))?;
+            Some(Orphan {
+                name: name_of(spec),
+                job: *job,
+                version: spec.version(),
+            })
+        });
+        orphans.collect()
+    }
+
+    fn is_orphan(&self, job: JobId, ctx: &Ctx<'_>) -> bool {
+        self.held.of_job(job).any(|(_, held)| {
+            let is_forgotten = *held.stage() == Stage::Running
+                && held.delivery.last_audit().max(held.since) + audit_timeout(ctx) <= ctx.now;
+            !held.is_finished()
+                && (is_forgotten
+                    || (!is_reachable(&held.owner(), ctx)
+                        && self.first_reachable_owner(job, ctx).is_none()))
+        })
+    }
+
+    /// An admin answers for orphans.
+    pub(crate) fn on_directions(
+        &mut self,
+        obsolete: &[JobId],
+        owned: Vec<Acting>,
+        ctx: &mut Ctx<'_>,
+    ) {
+        for job in obsolete {
+            if self.is_orphan(*job, ctx) {
+                for task in self.tasks_of(*job) {
+                    self.stop(
+                        task,
+                        Outcome::Moved("its version is no longer declared".to_owned()),
+                        ctx,
+                    );
+                }
+            }
+        }
+        for item in owned {
+            if let Some(&owner) = item
+                .owners
+                .first()
+                .filter(|_| self.is_orphan(item.job, ctx))
+            {
+                self.on_acting(owner, vec![item], ctx);
             }
         }
     }

@@ -1,24 +1,31 @@
 //! Lease grants: the host to which this node, as an owner, has leased each task of jobs whose partition policy is
 //! "stop". An owner leases a task to one node at a time and to the newest placement only; of two
 //! majorities of the same owners one node is in both, so a task runs on one node at a time. The
-//! owners of such a job therefore never change.
+//! owners of such a job therefore never change, and all versions of a service have the same ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_gossip::is_metered;
 use starling_placement::Decision;
+use starling_wire::ids::rendezvous;
 use starling_wire::job::Partition;
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
-use starling_wire::{Epoch, JobId, NodeId, TaskId};
+use starling_wire::replicas::MAX_OWNERS;
+use starling_wire::{Epoch, JobId, JobSpec, NodeId, Outcome, TaskId};
 
 use crate::context::Ctx;
 use crate::effect::Effect;
+use crate::input::Target;
 use crate::invariant::violated;
-use crate::job::{Job, QueueKey};
+use crate::job::{Job, JobState, QueueKey, TaskState};
 use crate::lease::Answer;
-use crate::owner::Owner;
+use crate::owner::replication::owner_set::can_own;
+use crate::owner::{Owner, zones};
+use crate::proofs::facts::name_of;
 use crate::saved::{self, GrantRow};
+use crate::table::short_hash;
 
 /// The rates of two machines' clocks differ by at most one part in this.
 const DRIFT: u32 = 50;
@@ -32,7 +39,7 @@ fn span(lease: Duration) -> Duration {
 }
 
 /// Whether a job's tasks could get leases now, which needs a reachable majority of its owners.
-fn could_lease(job: &Job, ctx: &Ctx<'_>) -> bool {
+pub(in crate::owner) fn could_lease(job: &Job, ctx: &Ctx<'_>) -> bool {
     let owners = job.owners.iter();
     let there = owners.filter(|owner| **owner == ctx.me || ctx.is_alive(owner));
     job.spec.partition == Partition::Keep || there.count() > job.owners.len() / 2
@@ -43,14 +50,110 @@ pub(in crate::owner) fn could_start(job: &Job, ctx: &Ctx<'_>) -> bool {
     could_lease(job, ctx) && ctx.proofs.is_authorized(job.id, ctx.gossip)
 }
 
+/// Whether a user has declared that a node will not return.
+fn is_removed(node: &NodeId, ctx: &Ctx<'_>) -> bool {
+    ctx.gossip.is_removed(node) || ctx.gossip.roster().is_expelled(node)
+}
+
+/// Whether so many grantors were removed that the others can never grant a lease.
+pub(in crate::owner) fn are_lost(grantors: &[NodeId], ctx: &Ctx<'_>) -> bool {
+    2 * grantors.iter().filter(|it| is_removed(it, ctx)).count() >= grantors.len()
+}
+
+/// Whether a task of the job has started. One that is stopped while it waits for its lease is reported as lost.
+fn has_run(job: &Job) -> bool {
+    job.tasks.iter().any(|it| {
+        it.started.is_some()
+            || match it.state {
+                TaskState::Stopped => it.outcome.as_ref().is_some_and(|it| *it != Outcome::Lost),
+                state => state.is_over() || it.attempts > 0,
+            }
+    })
+}
+
+/// Identifies the jobs that share their leases.
+fn service_of(job: &Job) -> u64 {
+    match job.spec.is_declarable() {
+        true => short_hash(&name_of(&job.spec).0),
+        false => job.service().0,
+    }
+}
+
+/// The first grantors of a declared service. Dead members count, so that both sides of a partition choose the same.
+pub(in crate::owner) fn choose_grantors(spec: &JobSpec, ctx: &Ctx<'_>) -> Vec<NodeId> {
+    let (gossip, key) = (ctx.gossip, short_hash(&name_of(spec).0));
+    let members = gossip.members().filter(|it| {
+        !gossip.has_left(&it.node) && (it.fixed.is_none() || can_own(spec, &it.node, ctx))
+    });
+    let mut nodes: Vec<_> = members
+        .map(|it| {
+            (
+                it.fixed.is_some_and(is_metered),
+                rendezvous(key, it.node.head()),
+                it.node,
+            )
+        })
+        .collect();
+    nodes.sort_unstable();
+    let mut grantors = Vec::new();
+    while grantors.len() < ctx.config.owners.clamp(1, MAX_OWNERS)
+        && let Some(next) = zones::apart_from(
+            &grantors,
+            nodes
+                .iter()
+                .map(|it| it.2)
+                .filter(|it| !grantors.contains(it)),
+            ctx,
+        )
+    {
+        grantors.push(next);
+    }
+    grantors
+}
+
 impl Owner {
+    /// The owners of a stopped job, if they may still lease its tasks because one has not learned of the stop.
+    pub(in crate::owner) fn binding_grantors(
+        &self,
+        job: &Job,
+        ctx: &Ctx<'_>,
+    ) -> Option<Vec<NodeId>> {
+        let is_informed = |it: &NodeId| {
+            *it == ctx.me
+                || is_removed(it, ctx)
+                || (ctx.is_alive(it) && self.replication.is_up_to_date(it, job.id))
+        };
+        // A task that no host has reported as ended runs until its lease expires.
+        let has_expired = job
+            .over_since
+            .is_some_and(|at| ctx.now.since(at) > ctx.config.lease * 2);
+        let is_free = are_lost(&job.owners, ctx)
+            || (has_expired && job.actor == ctx.me && job.owners.iter().all(is_informed));
+        (!is_free).then(|| job.owners.clone())
+    }
+
     /// Restores stored grants. The times of their last renewals are unknown, so each counts from now.
     pub(crate) fn restore_grants(&mut self, rows: BTreeMap<TaskId, GrantRow>, ctx: &mut Ctx<'_>) {
         let until = ctx.now + span(ctx.config.lease);
         for (task, row) in rows {
-            if !self.jobs.contains(&task.job) {
+            let Some(job) = self.jobs.get(&task.job) else {
                 ctx.fx.saves.push(saved::forget_grant(task).lazy());
                 continue;
+            };
+            // Nodes before protocol 11 have kept the rows of all versions.
+            let rank = |job: &Job| {
+                (
+                    job.state == JobState::Active && !job.is_rolled_back(),
+                    job.version_key(),
+                )
+            };
+            let holder = self
+                .leases
+                .replicas
+                .entry((service_of(job), task.index))
+                .or_insert(job.id);
+            if self.jobs.get(holder).map(rank) < Some(rank(job)) {
+                *holder = job.id;
             }
             self.leases.restore(task, &row, until);
         }
@@ -68,6 +171,7 @@ impl Owner {
         let mut waits = false;
         for (task, epoch) in tasks.into_iter().take(MAX_TASKS) {
             match self.may_lease(task, ctx.me) {
+                Some(true) if self.yield_to_twin(task.job, ctx) => continue,
                 Some(true) => {}
                 Some(false) => {
                     stale.push((task, epoch));
@@ -80,6 +184,13 @@ impl Owner {
                     continue;
                 }
                 None => continue,
+            }
+            let replica = self
+                .jobs
+                .get(&task.job)
+                .map(|job| (service_of(job), task.index));
+            if !replica.is_some_and(|it| self.leases.assign(it, task, ctx.now, &mut ctx.fx.saves)) {
+                continue;
             }
             let until = ctx.now + span(ctx.config.lease);
             match self.leases.request(task, (from, epoch), ctx.now, until) {
@@ -114,6 +225,32 @@ impl Owner {
         } else {
             ctx.send(from, answer);
         }
+    }
+
+    /// An owner leases only one of the runs for a scheduled time. Returns whether another one has that right, and stops
+    /// this run once it has lost.
+    fn yield_to_twin(&mut self, id: JobId, ctx: &mut Ctx<'_>) -> bool {
+        let Some(job) = self
+            .jobs
+            .get(&id)
+            .filter(|it| it.spec.run_of.is_some() && !has_run(it))
+        else {
+            return false;
+        };
+        // If the grants are split, neither run gets a majority.
+        let is_waiting = job.actor == ctx.me && job.tasks.iter().any(|it| it.leasing);
+        if self
+            .twins_of(job)
+            .any(|it| has_run(it) || (is_waiting && it.state == JobState::Active && it.id < id))
+        {
+            if job.state == JobState::Active {
+                // An active job can be stopped.
+                let _ = self.stop_alone(Target::Job(id), ctx);
+            }
+            return true;
+        }
+        self.twins_of(job)
+            .any(|it| !it.state.is_over() && self.leases.has_granted(it.id))
     }
 
     /// A host reports nothing during a slow start. Its wait has ended if this owner agrees and a majority is reachable.

@@ -32,6 +32,7 @@ impl Owner {
             };
             self.replication.add_job(&job, ctx.me);
             self.workloads.add_job(&job);
+            self.reconciler.add_job(&job);
             let acts = job.actor == ctx.me;
             if job.state.is_over() {
                 self.timers
@@ -105,6 +106,9 @@ impl Owner {
 
         self.audit(node, ctx);
         self.placer().retry_volumes_of(node, ctx);
+        if ctx.gossip.is_linked(&node) || self.replication.co_owners().contains(&node) {
+            self.compare_declarations(node, ctx);
+        }
         self.owner_alive(node, ctx);
         self.watch_admins(ctx);
     }

@@ -66,10 +66,11 @@ impl Owner {
         if let Some(job) = self.jobs.remove(&id) {
             self.replication.forget_job(&job);
             self.workloads.forget_job(&job);
+            self.reconciler.forget_job(&job);
             self.targets.forget(id);
             self.refill_predecessor(&job.spec, ctx);
 
-            ctx.fx.saves.extend(self.leases.forget_job(id));
+            ctx.fx.saves.extend(self.leases.forget_job(id, ctx.now));
 
             ctx.fx.saves.extend(saved::forget_job(&job).map(Save::lazy));
         }
@@ -196,6 +197,25 @@ impl Owner {
         self.announce(&[id], ctx);
     }
 
+    /// Stores the rebuilt record of a job whose owners are lost, and takes the job over.
+    pub(in crate::owner) fn take_rebuilt(&mut self, mut job: Job, ctx: &mut Ctx<'_>) {
+        let id = job.id;
+        let term = self
+            .jobs
+            .get(&id)
+            .map(|it| it.term)
+            .max(self.replication.moved(id).map(|it| it.term));
+        self.forget(id, ctx);
+        self.replication.forget_moved(id);
+        job.durable = true;
+
+        self.replication.add_job(&job, ctx.me);
+        self.workloads.add_job(&job);
+        self.reconciler.add_job(&job);
+        self.jobs.insert(job);
+        self.act_again(id, term.unwrap_or(0), ctx);
+    }
+
     /// Begins to act for a job in a new term. Notifies the other owners, and pauses placement.
     pub(in crate::owner) fn act_for(
         &mut self,
@@ -293,6 +313,7 @@ impl Owner {
         }
         if let Some(job) = self.jobs.get_mut(&id) {
             job.role.resume();
+            self.reconciler.note_change(job);
         }
         self.watch_schedule(id, ctx.now);
         self.watch_update(id, ctx.now);

@@ -241,6 +241,9 @@ impl Owner {
             };
             ctx.fx.saves.push(saved::save_job(job));
         }
+        if stops {
+            self.confirm_with(from, id, ctx);
+        }
         let merged = self.merge_tasks(from, id, copy.tasks, ctx);
         let Some(job) = self.jobs.get_mut(&id) else {
             return violated!("{id} was deleted during a merge");

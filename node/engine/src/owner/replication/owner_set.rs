@@ -19,7 +19,7 @@ use crate::job::Job;
 use crate::owner::timers::Timer;
 use crate::owner::{Owner, zones};
 use crate::schedule::has_open_step;
-use crate::versions::{knows_v2, knows_v3, knows_v4, knows_v7, knows_v8, knows_v9};
+use crate::versions::{knows_v2, knows_v3, knows_v4, knows_v7, knows_v8, knows_v9, knows_v11};
 
 impl Owner {
     /// Chooses the other owners of a job that this node accepts. The same nodes are reused as long as they are alive.
@@ -280,7 +280,7 @@ impl Owner {
     }
 
     /// Pauses a job's placement, because another owner may be about to act for it.
-    pub(super) fn hold_placing(&mut self, id: JobId, ctx: &Ctx<'_>) {
+    pub(in crate::owner) fn hold_placing(&mut self, id: JobId, ctx: &Ctx<'_>) {
         let until = ctx.reply_deadline(ctx.config.takeover);
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
@@ -348,6 +348,7 @@ pub(in crate::owner) fn can_own(spec: &JobSpec, node: &NodeId, ctx: &Ctx<'_>) ->
         && (!needs_v9(spec) || fixed(knows_v9))
         && (!needs_v4(spec) || fixed(knows_v4))
         && (!spec.schedule.as_deref().is_some_and(has_open_step) || fixed(knows_v7))
+        && (spec.version().is_none() || fixed(knows_v11))
         && knows_volumes
 }
 

@@ -7,7 +7,7 @@ use starling_wire::{JobId, NodeId};
 
 use super::owner_set::may_act;
 use crate::context::Ctx;
-use crate::epoch::FIRST_TERM;
+use crate::epoch::is_later_term;
 use crate::job::Job;
 use crate::owner::Owner;
 
@@ -50,7 +50,7 @@ impl Owner {
         }
         let is_involved = |node: &NodeId| {
             // An earlier acting owner may have placed tasks anywhere.
-            job.term > FIRST_TERM
+            is_later_term(job.term)
                 || job.owners.contains(node)
                 || (self.scheduler.placements().at(node)).any(|task| task.job == job.id)
         };

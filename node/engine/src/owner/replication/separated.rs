@@ -12,7 +12,7 @@ use starling_wire::update::Versions;
 use starling_wire::{NodeId, Time};
 
 use crate::context::Ctx;
-use crate::epoch::FIRST_TERM;
+use crate::epoch::is_later_term;
 use crate::job::Job;
 use crate::owner::Owner;
 use crate::versions::knows_v10;
@@ -105,9 +105,9 @@ const fn has_open_result(job: &Job) -> bool {
     job.state.is_over() && (job.counts.failed > 0 || job.generation > 0)
 }
 
-/// Of two groups that run a job, at least one has taken it over.
-const fn may_run_twice(job: &Job) -> bool {
-    !job.state.is_over() && job.term > FIRST_TERM
+/// Of two groups that run a job, at least one has taken it over, or both have accepted its idempotency key.
+fn may_run_twice(job: &Job) -> bool {
+    !job.state.is_over() && (is_later_term(job.term) || !job.spec.key.is_empty())
 }
 
 impl Owner {
@@ -152,7 +152,8 @@ impl Owner {
             return;
         }
         let jobs = self.jobs.values().filter(|job| {
-            let has_changed = job.term > FIRST_TERM || !job.former.is_empty() || job.generation > 0;
+            let has_changed =
+                is_later_term(job.term) || !job.former.is_empty() || job.generation > 0;
             has_changed && (job.actor == me || job.state.is_over())
         });
         let takers: BTreeSet<NodeId> = jobs.clone().map(|job| job.taker).collect();

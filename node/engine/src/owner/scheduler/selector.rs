@@ -130,7 +130,10 @@ impl<'a> Selector<'a> {
             let standing = Standing {
                 is_served: job.spec.sharing.each_node
                     && (runs(Some(job.id)) || runs(job.spec.replaces)),
-                has_data: self.with_data.contains(id),
+                has_data: match &self.with_data[..] {
+                    [] => job.is_updating() && job.prefetch.hosts.contains_key(id),
+                    nodes => nodes.contains(id),
+                },
                 has_predecessor: shares_ports && runs(job.spec.replaces),
                 has_refused: asked.contains(id) && job.may_conflict(),
                 was_asked: asked.contains(id),

@@ -209,7 +209,7 @@ impl Owner {
 }
 
 /// The settings of a job after a user's change. A pinned count stays while its range does.
-fn retargeted(job: &Job, specified: &Sizing) -> Result<Sizing, SpecError> {
+pub(in crate::owner) fn retargeted(job: &Job, specified: &Sizing) -> Result<Sizing, SpecError> {
     let (old, mut sizing) = (&job.spec.sizing, specified.specified());
     sizing.since = old.since;
     sizing.pinned = match (old.count, sizing.count) {

@@ -56,7 +56,7 @@ impl Owner {
         let Some(job) = self.jobs.get(&id) else {
             return false;
         };
-        if is_gated(job) && (has_started(job) || self.check_conditions(id, ctx)) {
+        if job.is_gated() && (job.has_started() || self.check_conditions(id, ctx)) {
             self.release(id, ctx);
             self.workloads.prerequisites.entry(id).or_default().released = Some(ctx.now);
         }
@@ -74,7 +74,7 @@ impl Owner {
             .and_then(|known| known.released);
         let is_replicating = released.is_some_and(|since| ctx.now < since + RELEASE_TIMEOUT)
             && job.owners.iter().any(lacks_release);
-        let waits = is_gated(job) || is_replicating;
+        let waits = job.is_gated() || is_replicating;
         if !waits {
             self.workloads.prerequisites.remove(&id);
         }
@@ -96,7 +96,7 @@ impl Owner {
     pub(in crate::owner) fn release_started(&mut self, ctx: &mut Ctx<'_>) {
         let jobs = self.jobs.values();
         let jobs = jobs.filter(|job| job.actor == ctx.me && !job.state.is_over());
-        let started = jobs.filter(|job| is_gated(job) && has_started(job));
+        let started = jobs.filter(|job| job.is_gated() && job.has_started());
         for id in started.map(|job| job.id).collect::<Vec<_>>() {
             self.release(id, ctx);
         }
@@ -123,10 +123,24 @@ impl Owner {
             ))
         });
         let mut answers: BTreeMap<u32, bool> = answers.collect();
+        // The tasks that meet a condition now may be about to be replaced.
+        let is_changing = |it: &After| {
+            spec.run_of.is_none()
+                && it.name != spec.name
+                && self
+                    .declarations()
+                    .is_changing(&(spec.project.clone(), it.name.clone()))
+        };
+        let changing: Vec<u32> = (0..)
+            .zip(&spec.after)
+            .filter(|it| is_changing(it.1))
+            .map(|it| it.0)
+            .collect();
         let known = self.workloads.prerequisites.entry(id).or_default();
         known.local = answers.keys().copied().collect();
         answers.retain(|_, holds| *holds);
         known.held.extend(answers.into_keys());
+        known.held.retain(|place| !changing.contains(place));
         known.missing(&spec).next().is_none()
     }
 
@@ -169,32 +183,76 @@ impl Owner {
         let after = self.jobs.get(&id).map_or(&[][..], |job| &job.spec.after);
         let waits = after.iter().any(|it| it.condition == Condition::Succeeded)
             && self.awaits_others(id, ctx);
-        if waits && self.jobs.get(&id).is_some_and(is_gated) {
+        if waits && self.jobs.get(&id).is_some_and(Job::is_gated) {
             self.ask_about_conditions(id, ctx);
         }
         waits
     }
 
-    /// Whether an update has to wait, because the version `before` it never met its conditions.
-    pub(super) fn update_awaits_others(
+    /// The condition that an update waits for: it is ordered, or the version `before` it never met its conditions.
+    pub(super) fn awaited_by_update(
         &mut self,
         id: JobId,
         before: JobId,
         ctx: &mut Ctx<'_>,
-    ) -> bool {
+    ) -> Option<String> {
+        let job = self
+            .jobs
+            .get(&id)
+            .filter(|job| job.update.is_none() && !job.spec.after.is_empty())?;
         let is_first = self
             .jobs
             .get(&before)
-            .is_some_and(|old| is_gated(old) && !has_started(old))
-            && self
-                .jobs
-                .get(&id)
-                .is_some_and(|job| job.update.released == 0);
-        let waits = is_first && !self.check_conditions(id, ctx);
-        if waits {
-            self.ask_about_conditions(id, ctx);
+            .is_some_and(|old| old.is_gated() && !old.has_started());
+        let spec = Arc::clone(&job.spec);
+        if !(is_first || job.version().is_ordered) || self.check_conditions(id, ctx) {
+            return None;
         }
-        waits
+        // Only the jobs of the same `apply` count. Others may have been stopped, or have expired.
+        let counts = |after: &After| {
+            let service = self
+                .declarations()
+                .service(&(spec.project.clone(), after.name.clone()));
+            let is_applied = service.zip(spec.version()).is_some_and(|(it, version)| {
+                it.definition.stamp.at >= version.definition && self.declarations().should_run(it)
+            });
+            is_first || is_applied || spec.pipeline.jobs.contains_key(&after.name)
+        };
+        let (_, after) = self
+            .workloads
+            .prerequisites
+            .get(&id)?
+            .missing(&spec)
+            .find(|it| counts(it.1))?;
+        let text = format!(
+            "it waits for {}",
+            describe_condition(&spec.project, after, true)
+        );
+        self.ask_about_conditions(id, ctx);
+        Some(text)
+    }
+
+    /// The dependency of an update that has not begun, whose own update in the same `apply` has failed.
+    pub(super) fn failed_dependency(&self, id: JobId) -> Option<String> {
+        let job = self
+            .jobs
+            .get(&id)
+            .filter(|job| job.update.is_none() && job.version().is_ordered)?;
+        let table = self.declarations();
+        let mut services = job
+            .spec
+            .after
+            .iter()
+            .filter_map(|it| table.service(&(job.spec.project.clone(), it.name.clone())));
+        let failed = services.find(|it| {
+            table
+                .failure(it)
+                .is_some_and(|it| it.stamp.at >= job.version().definition)
+        })?;
+        Some(format!(
+            "the update of its dependency {} has failed",
+            failed.name.1
+        ))
     }
 
     fn ask_about_conditions(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
@@ -268,7 +326,12 @@ impl Owner {
                 known.held.insert(*place);
             }
         }
-        if known.missing(&job.spec).next().is_none() {
+        let is_met = known.missing(&job.spec).next().is_none();
+        let is_changing = |it: &After| {
+            self.declarations()
+                .is_changing(&(job.spec.project.clone(), it.name.clone()))
+        };
+        if is_met && !job.spec.after.iter().any(is_changing) {
             self.scheduler.wake(id);
         }
     }
@@ -332,19 +395,9 @@ fn describe_condition(project: &str, after: &After, is_found: bool) -> String {
     format!("job {name} to {goal}{note}")
 }
 
-/// Whether a job has conditions and no release on record. An update waits before it releases any task.
-fn is_gated(job: &Job) -> bool {
-    !job.spec.after.is_empty() && job.spec.replaces.is_none() && job.update.released == 0
-}
-
 /// The conditions for a run of a scheduled job.
 pub(super) fn conditions_for_run(schedule: &Job) -> Vec<After> {
     let mut after = schedule.spec.after.clone();
-    after.retain(|it| is_gated(schedule) || it.condition != Condition::Succeeded);
+    after.retain(|it| schedule.is_gated() || it.condition != Condition::Succeeded);
     after
-}
-
-fn has_started(job: &Job) -> bool {
-    let was_placed = |task: &Task| task.highest_epoch() > 0 || task.epoch > 0 || task.attempts > 0;
-    job.tasks.iter().any(was_placed)
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use starling_wire::job::MAX_COUNT;
+use starling_wire::job::{MAX_COUNT, Partition};
 use starling_wire::{JobId, JobSpec, SpecError, TaskId};
 
 use super::updates::emit_job_event;
@@ -96,6 +96,23 @@ impl Owner {
     }
 
     fn add_replicas(&mut self, id: JobId, tasks: &TaskGroups, more: usize) {
+        // The lease of an index covers both versions of an update.
+        let leased = self
+            .jobs
+            .get(&id)
+            .filter(|job| job.spec.partition == Partition::Stop);
+        let other = leased.and_then(|job| {
+            self.workloads
+                .successor(id, &self.jobs)
+                .filter(|it| !it.is_rolled_back())
+                .or_else(|| self.jobs.get(&job.spec.replaces?))
+        });
+        let taken: BTreeSet<u32> = other
+            .iter()
+            .flat_map(|it| it.placed())
+            .map(|it| it.0)
+            .collect();
+
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
         };
@@ -109,7 +126,12 @@ impl Owner {
         let key = job.queue_key();
         // A replica that is being moved keeps its index.
         let mut idle = tasks.idle.clone();
-        idle.sort_by_key(|index| !self.workloads.moves.contains(job.task_id(*index)));
+        idle.sort_by_key(|index| {
+            (
+                !self.workloads.moves.contains(job.task_id(*index)),
+                taken.contains(index),
+            )
+        });
         self.scheduler.enqueue(key, idle.into_iter().take(more));
     }
 
@@ -182,6 +204,23 @@ impl Owner {
                     .to_owned(),
             )?;
         }
+        self.set_replicas(id, Some(count), ctx)
+            .map(|()| Reply::Done)
+    }
+
+    /// Sets a job's count, or leaves it to the cluster, and restarts finished replicas.
+    pub(in crate::owner) fn set_replicas(
+        &mut self,
+        id: JobId,
+        count: Option<u32>,
+        ctx: &mut Ctx<'_>,
+    ) -> Result<(), CommandError> {
+        let job = self.jobs.get(&id).ok_or(CommandError::UnknownJob(id))?;
+        let Some(count) = count.filter(|_| !job.spec.sharing.each_node) else {
+            self.restore_tasks(id, ctx);
+            self.pin(id, None, ctx);
+            return Ok(());
+        };
         let more = count.saturating_sub(job.len()) as usize;
         if self.jobs.open_tasks() + more > ctx.config.max_tasks {
             return Err(CommandError::Full {
@@ -193,7 +232,7 @@ impl Owner {
         if job.spec.batch.offers {
             self.set_count(id, count, ctx);
             self.withdraw_surplus(id, ctx);
-            return Ok(Reply::Done);
+            return Ok(());
         }
         if count != job.wanted() && job.spec.sizing.is_default() {
             let detail = format!(
@@ -206,7 +245,7 @@ impl Owner {
         self.restore_tasks(id, ctx);
         self.set_count(id, count, ctx);
         self.pin(id, Some(count), ctx);
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Changes the desired number of a job's tasks on all its owners.
@@ -336,7 +375,11 @@ impl TaskGroups {
         let worth = |index: &u32| {
             let task = job.task(*index);
             let is_ready = task.is_some_and(|task| task.ready_since.is_some());
-            (is_ready, std::cmp::Reverse(*index))
+            // A single at-most-once replica must keep the index whose lease other versions ask for.
+            (
+                is_ready && job.spec.partition == Partition::Keep,
+                std::cmp::Reverse(*index),
+            )
         };
         places.placed.sort_by_key(worth);
         places

@@ -59,7 +59,7 @@ impl RunLookups {
     }
 
     /// Adds a trigger to the pending lookup of a job. Returns whether there is one.
-    fn join(&mut self, job: JobId, trigger: Option<RequestId>) -> bool {
+    pub(super) fn join(&mut self, job: JobId, trigger: Option<RequestId>) -> bool {
         let lookup = self.pending.get_mut(&job);
         lookup
             .map(|lookup| lookup.triggers.extend(trigger))
@@ -148,6 +148,25 @@ impl Owner {
     fn runs_of<'a>(&'a self, schedule: Lineage<'a>) -> impl Iterator<Item = &'a Job> {
         let jobs = self.jobs.values();
         jobs.filter(move |job| self.is_run_of(job, schedule))
+    }
+
+    /// The runs that other versions of a project's schedule have created for the same time, during a partition.
+    pub(in crate::owner) fn twins_of<'a>(&'a self, run: &'a Job) -> impl Iterator<Item = &'a Job> {
+        let of = run.spec.run_of.filter(|_| !run.spec.project.is_empty());
+        of.into_iter().flat_map(move |of| {
+            let schedule = Lineage {
+                job: of.job,
+                project: &run.spec.project,
+                name: schedule_name(&run.spec),
+            };
+            self.runs_of(schedule).filter(move |it| {
+                it.id != run.id
+                    && it
+                        .spec
+                        .run_of
+                        .is_some_and(|it| (it.planned, it.node) == (of.planned, of.node))
+            })
+        })
     }
 
     /// The active runs that a new run would overlap.

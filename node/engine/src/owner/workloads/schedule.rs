@@ -8,7 +8,9 @@ use std::time::Duration;
 use starling_placement::{Constraint, NodeFacts, Operator, could_ever};
 use starling_wire::jobs::JobMessage;
 use starling_wire::schedule::Overlap;
-use starling_wire::{JobId, JobSpec, NodeId, NodeStatic, RunOf, Schedule, SpecError, Time, labels};
+use starling_wire::{
+    JobId, JobSpec, NodeId, NodeStatic, RunOf, Schedule, SpecError, Time, UpdateProgress, labels,
+};
 
 use super::prerequisites::conditions_for_run;
 use super::runs::ActiveRun;
@@ -20,7 +22,7 @@ use crate::job::{Job, JobState};
 use crate::owner::Owner;
 use crate::owner::targets::choose_first_size;
 use crate::owner::timers::Timer;
-use crate::saved;
+
 use crate::schedule::run_template;
 use crate::schedule::{Times, run_id, run_name};
 use crate::versions::knows_v4;
@@ -97,7 +99,7 @@ impl Owner {
             }
         };
         let submitted = noted(job.submitted.as_micros() / 1_000_000);
-        let done = noted(job.planned);
+        let done = noted(job.planned).max(noted(u64::from(job.update.withdrawn) * 60));
         if let Some(planned) = times.until(now).filter(|planned| *planned > submitted) {
             let in_time = date.since(second(planned)) <= max_lateness(schedule);
             // A node that was unreachable gets its run when it returns.
@@ -121,11 +123,33 @@ impl Owner {
             }
             if let Some(job) = self.jobs.get_mut(&id).filter(|_| planned > done) {
                 job.planned = planned;
-                ctx.fx.saves.push(saved::save_job(job));
+                // Owners of every version replicate this field, which a schedule has no other use for.
+                let withdrawn = job
+                    .update
+                    .withdrawn
+                    .max(u32::try_from(planned / 60).unwrap_or(0));
+                let progress = UpdateProgress {
+                    withdrawn,
+                    ..job.update
+                };
+                self.note_update(id, progress, ctx);
             }
         }
         let next = times.after(now).map(|next| second(next).since(date));
         Some(next.map_or(CHECK_INTERVAL, |next| next.min(CHECK_INTERVAL)))
+    }
+
+    /// Starts the due runs of a job that is about to be replaced. Returns whether one still waits for a lookup.
+    pub(in crate::owner) fn has_due_run(&mut self, id: JobId, ctx: &mut Ctx<'_>) -> bool {
+        // A schedule for each node is due for as long as a node may return.
+        if self
+            .jobs
+            .get(&id)
+            .is_some_and(|job| job.spec.schedule.as_ref().is_some_and(|it| !it.each_node))
+        {
+            self.start_due_runs(id, None, ctx);
+        }
+        self.workloads.runs.join(id, None)
     }
 
     /// Starts the run for a time of the schedule, unless it was started or skipped before.
@@ -187,7 +211,7 @@ impl Owner {
         ctx: &mut Ctx<'_>,
     ) -> Result<(), CommandError> {
         let (spec, times) = self.triggerable(id, ctx)?;
-        let date = agreed_date(ctx).unwrap_or_else(|| ctx.gossip.date_at(ctx.now));
+        let date = cluster_date(ctx);
         // The time determines a run's ID. Full minutes belong to the schedule, and each trigger needs its own second.
         let mut planned = date.as_micros() / 1_000_000;
         let runs = loop {
@@ -330,7 +354,7 @@ fn new_runs(job: JobId, spec: &JobSpec, planned: u64, times: &Times, ctx: &Ctx<'
 }
 
 /// The time according to the majority of the cluster's clocks. `None` while too few of them are known or set.
-pub(super) fn agreed_date(ctx: &Ctx<'_>) -> Option<Time> {
+fn agreed_date(ctx: &Ctx<'_>) -> Option<Time> {
     if are_most_clocks_unset(ctx) {
         return None;
     }
@@ -339,6 +363,11 @@ pub(super) fn agreed_date(ctx: &Ctx<'_>) -> Option<Time> {
         member.node != ctx.me && member.linked && member.state.is_live() && has_clock
     });
     ctx.gossip.agreed_date(ctx.now, others.count())
+}
+
+/// The agreed time, or else that of this node's clock.
+pub(in crate::owner) fn cluster_date(ctx: &Ctx<'_>) -> Time {
+    agreed_date(ctx).unwrap_or_else(|| ctx.gossip.date_at(ctx.now))
 }
 
 /// Whether most live nodes wait for their clocks to be set, as after a power failure. This node's clock breaks a tie.

@@ -8,6 +8,7 @@ use crate::effect::CommandError;
 use crate::input::RequestId;
 use crate::job::Job;
 use crate::owner::Owner;
+use crate::replicas::start_key;
 use crate::text;
 
 impl Owner {
@@ -26,7 +27,7 @@ impl Owner {
             let remedy = "submit it again with `starling run` or `starling apply`";
             Err(SpecError::new("job", problem, remedy))?;
         }
-        let key = format!("start-{id}");
+        let key = start_key(id);
         let is_same = |other: &Job| {
             let is_namesake = !spec.name.is_empty()
                 && (&other.spec.project, &other.spec.name) == (&spec.project, &spec.name)
@@ -50,7 +51,7 @@ impl Owner {
                 state: state.to_owned(),
             });
         }
-        let spec = JobSpec {
+        let mut spec = JobSpec {
             count: match job.wanted() {
                 _ if spec.sharing.each_node => spec.count,
                 0 => job.awake_count(),
@@ -63,6 +64,13 @@ impl Owner {
             original: None,
             ..JobSpec::clone(spec)
         };
-        self.submit(request, spec, ctx)
+        let Some(started) = self.start_declared(id, ctx) else {
+            spec.pipeline
+                .jobs
+                .retain(|name, _| spec.after.iter().any(|it| it.name == *name));
+            return self.submit_after(request, spec, Some(id), ctx);
+        };
+        self.reply_when_stored(request, started?, ctx);
+        Ok(())
     }
 }

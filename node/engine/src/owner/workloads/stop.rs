@@ -41,7 +41,7 @@ impl Owner {
     }
 
     /// Stops a job or a task. Unplaced tasks finish immediately, and the others when their hosts report the exit.
-    pub(super) fn stop_alone(
+    pub(in crate::owner) fn stop_alone(
         &mut self,
         target: Target,
         ctx: &mut Ctx<'_>,

@@ -1,14 +1,17 @@
 //! Accepting a job.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rand::RngExt;
 use starling_placement::{NodeFacts, Priority, could_ever};
+use starling_wire::declared::Version;
+use starling_wire::job::{MAX_SPEC_BYTES, Partition};
 use starling_wire::jobs::JobMessage;
 use starling_wire::replicas::{MAX_OWNERS, MAX_REPLICAS_PER_MESSAGE};
-use starling_wire::{JobId, JobSpec, NodeId, SpecError};
+use starling_wire::{JobId, JobSpec, NodeId, SpecError, Time, codec};
 
-use super::schedule::agreed_date;
+use super::schedule::cluster_date;
 use crate::context::Ctx;
 use crate::demand::need_of;
 use crate::effect::{CommandError, Effect, Event, EventKind, NearMiss};
@@ -19,9 +22,11 @@ use crate::job::Job;
 use crate::owner::Owner;
 use crate::owner::replication::owner_set::can_own;
 use crate::owner::targets::choose_first_size;
+use crate::proofs::facts::digest;
 use crate::replicas::tasks_per_node;
 use crate::schedule::Times;
-use crate::{saved, text};
+use crate::table::short_hash;
+use crate::{epoch, saved, text};
 
 /// Maximum number of near misses in an error.
 const MAX_MISSES: usize = 32;
@@ -32,69 +37,138 @@ impl Owner {
     pub(crate) fn submit(
         &mut self,
         request: RequestId,
-        mut spec: JobSpec,
+        spec: JobSpec,
         ctx: &mut Ctx<'_>,
     ) -> Result<(), CommandError> {
-        if !spec.sizing.is_default() {
-            spec.set_sizing(spec.sizing.specified());
-        }
-        spec.imply_constraints();
-        spec.sharing.preemptible = true;
-        spec.check()?;
-        if let Some(schedule) = &spec.schedule {
-            Times::check(schedule)?;
-        }
+        self.submit_after(request, spec, None, ctx)
+    }
+
+    /// Like [`Self::submit`], for a job that may continue a stopped service.
+    pub(super) fn submit_after(
+        &mut self,
+        request: RequestId,
+        mut spec: JobSpec,
+        stopped: Option<JobId>,
+        ctx: &mut Ctx<'_>,
+    ) -> Result<(), CommandError> {
+        normalize(&mut spec)?;
         self.check_not_scheduled(&spec)?;
+        check_feasible(&spec, spec.replaces.is_some(), ctx)?;
+        let stopped = stopped
+            .and_then(|id| self.jobs.get(&id))
+            .filter(|job| job.spec.partition == Partition::Stop);
+        let (service, grantors) = (
+            stopped.map(Job::service),
+            stopped.and_then(|job| self.binding_grantors(job, ctx)),
+        );
+        self.make_space(&spec, ctx)?;
+        let id = if grantors.is_none() && self.will_declare(&spec, ctx) {
+            self.submit_declared(spec, ctx)?
+        } else {
+            let mut job = self.new_job(spec, grantors, ctx)?;
+            job.first_version = job.first_version.or(service);
+            let id = job.id;
+            self.take(job, ctx);
+            id
+        };
+        self.reply_when_stored(request, id, ctx);
+        Ok(())
+    }
+
+    /// Checks this node's limits for one more job, and deletes results if that is necessary.
+    pub(in crate::owner) fn make_space(
+        &mut self,
+        spec: &JobSpec,
+        ctx: &mut Ctx<'_>,
+    ) -> Result<(), CommandError> {
         let own = self.jobs.values().filter(|job| job.actor == ctx.me);
         if self.jobs.len() >= ctx.config.max_jobs && own.count() >= ctx.config.max_jobs {
             self.retire_oldest(ctx);
         }
-        self.check_limits(&spec, ctx)?;
-        check_possible(&spec, ctx)?;
-        check_quota(&spec, ctx)?;
-        check_gang(&spec, ctx)?;
-        check_each_node(&spec, ctx)?;
-        self.evict_results(&spec, ctx)?;
-        let id = loop {
+        self.check_limits(spec, ctx)?;
+        self.evict_results(spec, ctx)
+    }
+
+    /// This node, and the other owners of a job that it accepts.
+    pub(in crate::owner) fn first_owners(&mut self, spec: &JobSpec, ctx: &Ctx<'_>) -> Vec<NodeId> {
+        let others = self.choose_owners(ctx.config.owners.clamp(1, MAX_OWNERS) - 1, ctx);
+        led_by_me(others, spec, ctx)
+    }
+
+    /// The record of a new job. An update gets the owners of the job that it replaces, and not the `grantors`.
+    pub(in crate::owner) fn new_job(
+        &mut self,
+        mut spec: JobSpec,
+        grantors: Option<Vec<NodeId>>,
+        ctx: &mut Ctx<'_>,
+    ) -> Result<Job, CommandError> {
+        let random = loop {
             let id = JobId(ctx.rng.random());
             if !self.jobs.contains(&id) {
                 break id;
             }
         };
-        let (replaces, others) = match spec.replaces {
-            Some(before) => {
+        let mut owners = match (spec.replaces, grantors) {
+            (Some(before), _) => {
                 let (before, owners) = self.begin_update(before, ctx)?;
-                (Some(before), owners)
+                spec.replaces = Some(before);
+                match spec.partition == Partition::Stop && self.is_leasing(before) {
+                    true => check_grantors(owners, &spec, ctx)?,
+                    false => led_by_me(owners, &spec, ctx),
+                }
             }
-            None => {
-                let others = ctx.config.owners.clamp(1, MAX_OWNERS) - 1;
-                (None, self.choose_owners(others, ctx))
-            }
+            (None, Some(grantors)) => grantors,
+            (None, None) => self.first_owners(&spec, ctx),
         };
-        spec.replaces = replaces;
+        owners.sort_by_key(|node| *node != ctx.me);
         let calibration =
             choose_first_size(&self.jobs, &mut spec, ctx.gossip.date_at(ctx.now), ctx);
-        let others = others.into_iter().filter(|node| *node != ctx.me);
-        let mut owners = vec![ctx.me];
-        owners.extend(others.filter(|node| can_own(&spec, node, ctx)));
-        // An interim owner that accepts an update may not be among the earlier job's owners.
-        owners.truncate(MAX_OWNERS);
-        let mut job = Job::new(id, Arc::new(spec), ctx.me, owners, ctx.now);
+        let derived = self.derived_id(&spec, &owners, ctx);
+        let mut job = Job::new(
+            derived.unwrap_or(random),
+            Arc::new(spec),
+            ctx.me,
+            owners,
+            ctx.now,
+        );
+        if derived.is_some() {
+            job.term = epoch::first_term_of(ctx.me);
+        }
         job.sizes.calibration = calibration;
         self.continue_lineage(&mut job);
-        self.take(job, ctx);
-        self.reply_when_stored(request, id, ctx);
-        Ok(())
+        Ok(job)
+    }
+
+    /// The ID of a job with a declaration or an idempotency key. Nodes that create it at once get the same ID, so their
+    /// records merge. The ID covers all that a merge cannot change.
+    fn derived_id(&self, spec: &JobSpec, owners: &[NodeId], ctx: &Ctx<'_>) -> Option<JobId> {
+        let period = match spec.version() {
+            Some(_) => 0,
+            None if spec.key.is_empty() => return None,
+            // A key may be used again when its job has expired, although other nodes still have the tombstone.
+            None => {
+                cluster_date(ctx).as_micros() / 1_000_000 / ctx.config.retention.as_secs().max(1)
+            }
+        };
+        let grantors: BTreeSet<_> = owners
+            .iter()
+            .filter(|_| spec.partition == Partition::Stop)
+            .collect();
+        let content = codec::encode(&(digest(spec), spec.count, grantors, period));
+        let ids = std::iter::successors(Some(short_hash(&content)), |id| {
+            Some(short_hash(&id.to_be_bytes()))
+        });
+        ids.map(JobId)
+            .find(|id| !self.remembers(*id) && !self.replication.has_tombstone(*id))
     }
 
     /// Stores a new job and replicates it to its other owners. Its tasks are placed once it is on the local disk.
-    pub(super) fn take(&mut self, mut job: Job, ctx: &mut Ctx<'_>) {
+    pub(in crate::owner) fn take(&mut self, mut job: Job, ctx: &mut Ctx<'_>) {
         let (id, count) = (job.id, job.spec.count);
         let is_scheduled = job.spec.schedule.is_some();
         let waits = is_scheduled || job.spec.replaces.is_some();
         if is_scheduled {
-            let date = agreed_date(ctx).unwrap_or_else(|| ctx.gossip.date_at(ctx.now));
-            job.planned = date.as_micros() / 1_000_000;
+            job.planned = job.planned.max(cluster_date(ctx).as_micros() / 1_000_000);
         }
         ctx.fx.saves.push(saved::save_job(&job));
         ctx.fx.after.push(Effect::Confirm(id));
@@ -115,6 +189,7 @@ impl Owner {
         }
 
         self.workloads.add_job(&job);
+        self.reconciler.add_job(&job);
         self.jobs.insert(job);
         if !is_scheduled {
             self.watch_batch(id, ctx);
@@ -151,6 +226,17 @@ impl Owner {
         let Some(job) = self.jobs.get(&id).filter(|job| !job.durable) else {
             return;
         };
+        if job.spec.version().is_some() {
+            // Its declaration has left this node, and would create it again. The write is retried.
+
+            if let Some(request) = self.replication.cancel_submit(id) {
+                let reply = Err(CommandError::Storage(format!(
+                    "{reason}; it may still start, unless you stop it"
+                )));
+                ctx.fx.now.push(Effect::Reply { request, reply });
+            }
+            return self.on_durable(id, ctx);
+        }
         let owners = job.owners.iter().chain(&job.former);
         let others: Vec<NodeId> = owners.copied().filter(|node| *node != ctx.me).collect();
         for other in others {
@@ -233,6 +319,88 @@ impl Owner {
     }
 }
 
+/// Completes and validates a submitted spec.
+pub(in crate::owner) fn normalize(spec: &mut JobSpec) -> Result<(), SpecError> {
+    if !spec.sizing.is_default() {
+        spec.set_sizing(spec.sizing.specified());
+    }
+    spec.imply_constraints();
+    spec.sharing.preemptible = true;
+    spec.set_version(None);
+    spec.check()?;
+    if spec.is_declarable() {
+        // Each version must still be within the size limit.
+        let (mut largest, last) = (
+            JobSpec {
+                replaces: Some(JobId(u64::MAX)),
+                ..spec.clone()
+            },
+            Time(u64::MAX),
+        );
+        largest.set_version(Some(Version {
+            definition: last,
+            run: last,
+            attempt: u32::MAX,
+            is_ordered: true,
+        }));
+        if codec::encode(&largest).len() > MAX_SPEC_BYTES {
+            largest.check()?;
+        }
+    }
+    spec.schedule.as_deref().map_or(Ok(()), Times::check)
+}
+
+/// Refuses a job that the cluster could never run.
+pub(in crate::owner) fn check_feasible(
+    spec: &JobSpec,
+    is_update: bool,
+    ctx: &Ctx<'_>,
+) -> Result<(), CommandError> {
+    check_possible(spec, ctx)?;
+    check_quota(spec, ctx)?;
+    check_gang(spec, ctx)?;
+    if !is_update {
+        check_each_node(spec, ctx)?;
+    }
+    Ok(())
+}
+
+/// This node, and those of `others` that can own a job.
+fn led_by_me(others: Vec<NodeId>, spec: &JobSpec, ctx: &Ctx<'_>) -> Vec<NodeId> {
+    let others = others
+        .into_iter()
+        .filter(|node| *node != ctx.me && can_own(spec, node, ctx));
+    // An interim owner that accepts an update may not be among the earlier job's owners.
+    std::iter::once(ctx.me)
+        .chain(others)
+        .take(MAX_OWNERS)
+        .collect()
+}
+
+/// The grantors stay the same across versions, so each must be able to own the new one.
+fn check_grantors(
+    grantors: Vec<NodeId>,
+    spec: &JobSpec,
+    ctx: &Ctx<'_>,
+) -> Result<Vec<NodeId>, SpecError> {
+    let outdated = grantors
+        .iter()
+        .filter(|it| !can_own(spec, it, ctx))
+        .find_map(|it| ctx.gossip.member(it)?.fixed);
+    let Some(node) = outdated else {
+        return Ok(grantors);
+    };
+    let problem = format!(
+        "node {} grants the job's leases, and is too old for the new version",
+        node.name
+    );
+    Err(SpecError::new(
+        "partition",
+        problem,
+        "upgrade that node, or stop the job and submit it again",
+    ))
+}
+
 /// Maximum number of tasks in all local records. It allows as many finished and replicated tasks as unfinished ones.
 pub(super) const fn max_stored_tasks(ctx: &Ctx<'_>) -> usize {
     ctx.config.max_tasks.saturating_mul(2)
@@ -294,7 +462,7 @@ fn check_quota(spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), SpecError> {
 
 /// Refuses a new job for each node if the view cannot hold all nodes. An existing one can still be updated.
 fn check_each_node(spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), SpecError> {
-    if spec.replaces.is_some() || !may_miss_nodes(spec, ctx.gossip) {
+    if !may_miss_nodes(spec, ctx.gossip) {
         return Ok(());
     }
     let problem = format!(

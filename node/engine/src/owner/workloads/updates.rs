@@ -5,19 +5,24 @@
 
 mod forks;
 mod lineage;
+mod prefetch;
 mod rollout;
 mod step;
 
 use std::time::Duration;
 
+use starling_placement::could_ever;
+use starling_wire::declared::OFFLINE_WAIT;
 use starling_wire::update::OnFailure;
 use starling_wire::{JobId, JobSpec, NodeId, Time, UpdateProgress};
 
-use crate::context::Ctx;
+use crate::context::{Ctx, as_cached_node};
+use crate::demand::need_of;
 use crate::effect::{CommandError, Event, EventKind, Reply};
 use crate::input::Target;
 use crate::job::{Job, JobState};
 use crate::owner::Owner;
+use crate::owner::leases::grants::could_lease;
 use crate::owner::replication::owner_set::may_act;
 use crate::owner::timers::Timer;
 use crate::{saved, text};
@@ -27,7 +32,7 @@ pub(super) use rollout::Updates;
 /// Interval at which an update checks whether it can advance.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The reason for rolling back an update in favour of another.
-const SUPERSEDED: &str = "it was superseded by another update";
+pub(in crate::owner) const SUPERSEDED: &str = "it was superseded by another update";
 
 impl Owner {
     /// The other versions that are stopped together with a job, because they would otherwise replace it.
@@ -44,6 +49,11 @@ impl Owner {
             .successor(id, &self.jobs)
             .filter(|next| next.is_rolled_back());
         before.into_iter().chain(next.map(|next| next.id)).collect()
+    }
+
+    /// The table resolves concurrent updates of a declared service, so any of its owners may continue alone.
+    fn may_update(&self, job: &Job, ctx: &Ctx<'_>) -> bool {
+        self.is_declared(&job.spec) || has_quorum(job, ctx)
     }
 
     pub(crate) fn update_reason(&self, id: JobId) -> Option<&str> {
@@ -75,7 +85,7 @@ impl Owner {
     ) -> Result<(JobId, Vec<NodeId>), CommandError> {
         let job = self.jobs.get(&before).filter(|job| job.actor == ctx.me);
         let job = job.ok_or(CommandError::UnknownJob(before))?;
-        if !has_quorum(job, ctx) {
+        if !self.may_update(job, ctx) {
             return Err(CommandError::Apart(before));
         }
         if let (true, Some(earlier)) = (job.is_updating(), job.spec.replaces) {
@@ -104,7 +114,7 @@ impl Owner {
                 state: "complete".to_owned(),
             });
         }
-        if !has_quorum(job, ctx) {
+        if !self.may_update(job, ctx) {
             return Err(CommandError::Apart(id));
         }
         self.begin_rollback(id, "a user requested the rollback", ctx);
@@ -113,7 +123,7 @@ impl Owner {
 
     /// Begins a rollback, which places the earlier job's tasks again. The new job is stopped once it is certain that no
     /// unreachable owner has completed the update, see [`Self::finish_rollback`].
-    fn begin_rollback(&mut self, id: JobId, why: &str, ctx: &mut Ctx<'_>) {
+    pub(in crate::owner) fn begin_rollback(&mut self, id: JobId, why: &str, ctx: &mut Ctx<'_>) {
         let Some(job) = self.jobs.get(&id).filter(|job| !job.update.given_up) else {
             return;
         };
@@ -147,8 +157,10 @@ impl Owner {
         // Only the node that accepted the job is sure to know its original owners.
         let all_know = job.taker == ctx.me
             && former.all(|node| ctx.is_alive(node) && self.replication.is_up_to_date(node, id));
+        // A declared service is created again if neither version remains.
+        let is_declared = self.is_declared(&job.spec);
         let updates = &mut self.workloads.updates;
-        if updates.may_end_rollback(job, copies as usize, all_know, ctx.now) {
+        if is_declared || updates.may_end_rollback(job, copies as usize, all_know, ctx.now) {
             // A job that has already finished needs no stop.
             let _ = self.stop_alone(Target::Job(id), ctx);
         }
@@ -181,7 +193,7 @@ impl Owner {
             return;
         };
         let waits = job.actor != ctx.me || !job.durable || job.role.paused_until().is_some();
-        if waits || !has_quorum(job, ctx) {
+        if waits || !self.may_update(job, ctx) {
             if !job.update.given_up {
                 // Time in which this node cannot advance the update does not count towards `within`.
                 self.workloads.updates.reset_progress(id);
@@ -226,9 +238,17 @@ impl Owner {
 
     /// Makes the next step of an update, if the previous one has taken effect.
     fn advance_update(&mut self, id: JobId, before: JobId, ctx: &mut Ctx<'_>) {
-        if self.update_awaits_others(id, before, ctx) {
+        if let Some(why) = self.failed_dependency(id) {
+            return self.fail_update(id, OnFailure::RollBack, &why, ctx);
+        }
+        let offline = self
+            .needs_offline_node(id, before, ctx)
+            .then(|| OFFLINE_WAIT.to_owned());
+        if let Some(reason) = offline.or_else(|| self.awaited_by_update(id, before, ctx)) {
+            self.workloads.updates.set_reason(id, &reason);
             return self.workloads.updates.reset_progress(id);
         }
+        let unfetched = self.unfetched_hosts(id, before, ctx);
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
@@ -237,7 +257,12 @@ impl Owner {
             self.scheduler.lacks_capacity(&job.queue_key()),
         );
         let updates = &mut self.workloads.updates;
-        match updates.advance(job, old, lacks_capacity, ctx.now) {
+        if lacks_capacity && !has_quorum(job, ctx) {
+            // The other side of a partition may have the capacity, so this side must not fail the update.
+            updates.extend(id, ctx.now);
+        }
+        match updates.advance(job, old, (lacks_capacity, unfetched.is_empty()), ctx.now) {
+            Step::Fetch => self.request_fetches(id, &unfetched, ctx),
             Step::Wait => {}
             Step::Fail(on_failure, why) => self.fail_update(id, on_failure, &why, ctx),
             Step::Complete => self.complete_update(id, before, ctx),
@@ -250,12 +275,44 @@ impl Owner {
         }
     }
 
+    /// Whether neither version can run before a node returns. The update would only time out.
+    fn needs_offline_node(&self, id: JobId, before: JobId, ctx: &Ctx<'_>) -> bool {
+        let Some((job, old)) = self.jobs.get(&id).zip(self.jobs.get(&before)) else {
+            return false;
+        };
+        let (need, is_offline) = (need_of(&job.spec), |node: &NodeId| {
+            ctx.gossip
+                .state(node)
+                .map_or_else(|| ctx.gossip.sees_all(), |it| !it.is_live())
+        });
+        let is_down = old
+            .placed()
+            .all(|(_, task)| task.node.as_ref().is_none_or(is_offline));
+        let mut homes = job
+            .spec
+            .binding_volumes()
+            .filter_map(|name| ctx.volumes.get(name)?.node);
+        let mut live = ctx.gossip.members().filter_map(as_cached_node);
+        !could_lease(job, ctx)
+            || (is_down
+                && job.wanted() > 0
+                && (homes.any(|it| is_offline(&it))
+                    || (ctx.gossip.sees_all()
+                        && !live.any(|it| could_ever(&need, &it.facts).is_ok()))))
+    }
+
     /// Saves and replicates the progress of an update.
-    pub(super) fn note_update(&mut self, id: JobId, update: UpdateProgress, ctx: &mut Ctx<'_>) {
+    pub(in crate::owner) fn note_update(
+        &mut self,
+        id: JobId,
+        update: UpdateProgress,
+        ctx: &mut Ctx<'_>,
+    ) {
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
         };
         job.update = update;
+        self.reconciler.note_change(job);
         ctx.fx.saves.push(saved::save_job(job));
         self.replication.broadcast_state(job, None, ctx.me);
     }
@@ -300,7 +357,10 @@ impl Owner {
     /// Rolls back or pauses an update whose tasks do not become ready.
     fn fail_update(&mut self, id: JobId, on_failure: OnFailure, why: &str, ctx: &mut Ctx<'_>) {
         match on_failure {
-            OnFailure::RollBack => self.begin_rollback(id, why, ctx),
+            OnFailure::RollBack => {
+                self.record_failure(id, why, ctx);
+                self.begin_rollback(id, why, ctx);
+            }
             OnFailure::Pause => {
                 let Some(job) = self.jobs.get(&id) else {
                     return;

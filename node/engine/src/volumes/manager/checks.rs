@@ -1,6 +1,7 @@
 //! Less data never replaces more. The home checks a volume before a task starts, while tasks run and with each copy. A
 //! former home sets its data aside.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use starling_placement::Constraint;
@@ -11,12 +12,13 @@ use super::{Manager, POLL_INTERVAL, RETRY_DELAY};
 use crate::effect::{CommandError, Effect, Effects, EventKind, Reply, VolumeEffect};
 use crate::host::VolumeUsers;
 use crate::input::VolumeCheck;
+use crate::replicas::{is_service, start_key};
 use crate::saved::volumes as rows;
 use crate::volumes::data::{LocalVolume, Seen};
 use crate::volumes::groups::is_pinned;
 
-/// Maximum wait for a rolled-back version to exit. Its update may have been completed across a partition.
-const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum wait for another version to exit. It may be the one that stays.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between checks of a volume that is in use, or whose data is lost.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum time that a task waits for a capture of its volumes. After that the copy is cancelled.
@@ -110,13 +112,22 @@ impl Manager<'_> {
 
     /// Starts the tasks that wait for their volumes, or returns them to their owners.
     pub(super) fn release_starts(&mut self, users: &VolumeUsers) {
+        let mut started: Vec<(JobId, Arc<JobSpec>)> = Vec::new();
         for (task, spec, since) in self.host.delayed_starts() {
-            if awaits_rollback(task.job, &spec, users) {
-                if self.now.since(since) > ROLLBACK_TIMEOUT {
+            let others = spec
+                .kept_volumes()
+                .filter_map(|name| users.get(name))
+                .flatten()
+                .map(|it| (it.task.job, &*it.spec, self.host.is_stopping(it.task)));
+            if others
+                .chain(started.iter().map(|it| (it.0, &*it.1, false)))
+                .any(|other| must_wait((task.job, &spec), other))
+            {
+                if self.now.since(since) > VERSION_TIMEOUT {
                     let (_, host, mut ctx) = self.split();
                     host.release_start(
                         task,
-                        Some("a later version still uses its volume".to_owned()),
+                        Some("another version still uses its volume".to_owned()),
                         &mut ctx,
                     );
                 }
@@ -134,6 +145,7 @@ impl Manager<'_> {
                 Gate::Refuse(reason) => Some(reason),
                 Gate::Open => {
                     self.begin_volume_use(&spec);
+                    started.push((task.job, Arc::clone(&spec)));
                     None
                 }
             };
@@ -314,17 +326,40 @@ impl Manager<'_> {
     }
 }
 
-/// Whether a rolled-back version of a single-replica service still uses one of its volumes. The two must not write at once.
-fn awaits_rollback(job: JobId, spec: &JobSpec, users: &VolumeUsers) -> bool {
-    let mut users = spec
-        .kept_volumes()
-        .filter_map(|name| users.get(name))
-        .flatten();
-    users.any(|user| {
-        let order = user.spec.update.as_ref().map(|update| update.order);
-        let is_single = spec.count == 1 && user.spec.count == 1;
-        user.spec.replaces == Some(job) && is_single && order != Some(Order::StartFirst)
-    })
+/// Whether a task must wait for one of another version in its volume. Only the two versions of a rolling update share a
+/// volume, if the new one has several replicas or asks to start first.
+fn must_wait(
+    (job, spec): (JobId, &JobSpec),
+    (other, theirs, is_stopping): (JobId, &JobSpec, bool),
+) -> bool {
+    if job == other
+        || !spec
+            .kept_volumes()
+            .any(|name| theirs.kept_volumes().any(|it| it == name))
+    {
+        return false;
+    }
+    let update = [(spec, other), (theirs, job)]
+        .into_iter()
+        .find(|(new, old)| new.replaces == Some(*old));
+    if let Some((new, _)) = update {
+        return new.count == 1
+            && new
+                .update
+                .as_ref()
+                .is_none_or(|it| it.order != Order::StartFirst);
+    }
+    let is_namesake = is_service(spec)
+        && is_service(theirs)
+        && (&spec.project, &spec.name) == (&theirs.project, &theirs.name);
+    // Outside a project, services that were submitted separately may have one name.
+    let are_siblings = spec.replaces.is_some() && spec.replaces == theirs.replaces;
+    is_namesake
+        && (spec.is_declarable()
+            || is_stopping
+            || are_siblings
+            || spec.key == start_key(other)
+            || theirs.key == start_key(job))
 }
 
 fn is_check_due(volume: &LocalVolume, in_engine: bool, now: Time) -> bool {

@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use starling_engine::{BatchCommand, Command, Job, JobState, Reply, RequestId, Target};
+use starling_engine::declared::{Change, Edit, name_of};
+use starling_engine::{
+    BatchCommand, Command, CommandError, Job, JobState, Reply, RequestId, Target,
+};
 use starling_wire::{JobId, JobSpec, NodeId};
 
 use super::features::{Kind, Set};
 use super::job;
+use super::model::{Field, Wish};
 use super::plan::Step;
 use super::run::Run;
 
@@ -22,25 +26,23 @@ pub(super) struct Submitted {
     pub(super) disks: usize,
     /// Every count that was requested.
     pub(super) counts: BTreeSet<u32>,
-    /// The count of the last `scale`, or else the first one.
+    /// The last count that was requested.
     pub(super) count: u32,
     /// The verbs of the commands that were sent for it.
     pub(super) commands: BTreeSet<String>,
-    /// Whether the last acknowledged command was a stop.
-    pub(super) is_stopped: bool,
-    /// Whether the first submit was answered with an error.
-    pub(super) was_refused: bool,
-    /// The last acknowledged commands that set the count and `is_stopped`. Replies can overtake each other.
-    last_scale: RequestId,
-    last_switch: RequestId,
+    pub(super) wishes: Vec<Wish>,
 }
 
 impl<'a> Run<'a> {
     /// The node at which the user gives a command: the step's, or else the next running admin of this version.
     fn entry(&self, step: &Step) -> Option<NodeId> {
+        self.entry_from(*step.nodes.first()?)
+    }
+
+    pub(super) fn entry_from(&self, slot: usize) -> Option<NodeId> {
         let slots = (0..self.plan.nodes)
             .cycle()
-            .skip(*step.nodes.first()?)
+            .skip(slot)
             .take(self.plan.nodes);
         let slots = slots.filter(|slot| {
             ["workers", "old"]
@@ -65,8 +67,105 @@ impl<'a> Run<'a> {
     }
 
     fn send(&mut self, node: NodeId, command: Command, step: &'a Step) {
-        self.requests
-            .insert(self.world.command(node, command), step);
+        let defined = |spec: &JobSpec, count| {
+            vec![
+                (Field::Version, job::version_of(spec)),
+                (Field::Count, count),
+            ]
+        };
+        let earlier = || {
+            step.job
+                .and_then(|it| self.jobs.get(&it))
+                .into_iter()
+                .flat_map(|it| it.wishes.iter().map(|it| (it.field, it.value)))
+        };
+        let is_restart = |spec: &JobSpec| {
+            spec.replaces
+                .and_then(|id| self.world.job(node, id))
+                .is_some_and(|old| job::version_of(&old.spec) == job::version_of(spec))
+        };
+        let (values, possible): (_, Vec<_>) = match &command {
+            Command::Submit(spec) if spec.is_declarable() && is_restart(spec) => {
+                (vec![(Field::Runs, 1)], defined(spec, spec.count))
+            }
+            Command::Submit(spec) => (
+                [defined(spec, spec.count), vec![(Field::Runs, 1)]].concat(),
+                Vec::new(),
+            ),
+            Command::Scale { count, .. } => (vec![(Field::Count, *count)], Vec::new()),
+            Command::Stop(_) => (vec![(Field::Runs, 0)], Vec::new()),
+            // A service that was scaled to 0 gets the count of its definition.
+            Command::Start(_) => (
+                vec![(Field::Runs, 1)],
+                earlier()
+                    .filter(|it| {
+                        it.0 == Field::Count && earlier().any(|it| it == (Field::Count, 0))
+                    })
+                    .collect(),
+            ),
+            Command::CancelUpdate(id) => match self
+                .world
+                .job(node, *id)
+                .and_then(|it| self.world.job(node, it.spec.replaces?))
+            {
+                Some(old) => (defined(&old.spec, old.wanted()), Vec::new()),
+                None => (
+                    Vec::new(),
+                    earlier().filter(|it| it.0 != Field::Runs).collect(),
+                ),
+            },
+            _ => (Vec::new(), Vec::new()),
+        };
+        let request = self.world.command(node, command);
+        self.requests.insert(request, step);
+        let Some(number) = step.job else { return };
+        self.wish(
+            step,
+            (node, request),
+            number,
+            &[&values[..], &possible].concat(),
+        );
+        for wish in self
+            .jobs
+            .get_mut(&number)
+            .into_iter()
+            .flat_map(|it| it.wishes.iter_mut().rev().take(possible.len()))
+        {
+            wish.is_conditional = true;
+        }
+    }
+
+    /// Records the values that a command asks for.
+    pub(super) fn wish(
+        &mut self,
+        step: &'a Step,
+        (node, request): (NodeId, RequestId),
+        number: u32,
+        values: &[(Field, u32)],
+    ) {
+        self.requests.insert(request, step);
+        if ["down", "revert"].contains(&&*step.verb) {
+            self.history.project_stops.insert(request);
+        }
+        let Some(job) = self.jobs.get_mut(&number) else {
+            return;
+        };
+        job.commands.insert(step.verb.clone());
+        for &(field, value) in values {
+            if field == Field::Count {
+                job.counts.insert(value);
+                job.count = value;
+            }
+            job.wishes.push(Wish {
+                field,
+                value,
+                request,
+                node,
+                sent: self.world.now(),
+                acknowledged: None,
+                is_conditional: false,
+            });
+        }
     }
 
     pub(super) fn submit(&mut self, step: &'a Step) {
@@ -85,20 +184,46 @@ impl<'a> Run<'a> {
         if let Some(workload) = job::workload(step) {
             self.world.set_workload(&spec.name, workload);
         }
-        self.send(node, Command::Submit(Box::new(spec.clone())), step);
+
+        // An earlier command for the whole project may be concurrent with this one.
+        let project = self
+            .jobs
+            .values()
+            .filter(|it| it.spec.project == spec.project && spec.is_declarable());
+        let stops = project.flat_map(|it| &it.wishes).filter(|it| {
+            it.field == Field::Runs && self.history.project_stops.contains(&it.request)
+        });
         let job = Submitted {
+            wishes: stops
+                .map(|it| Wish {
+                    value: 0,
+                    is_conditional: true,
+                    ..*it
+                })
+                .collect(),
             number,
             features: step.features(),
             disks: usize::MAX,
             counts: [spec.count].into(),
             count: spec.count,
-            spec,
+            spec: spec.clone(),
             ..Submitted::default()
         };
+        let is_applied = step.has("applied") && self.is_declared(&job);
         self.jobs.insert(number, job);
+
+        if is_applied {
+            self.apply(node, vec![(spec.count, spec)], None, step);
+        } else {
+            self.send(node, Command::Submit(Box::new(spec)), step);
+        }
     }
 
     pub(super) fn operate(&mut self, step: &'a Step) {
+        if ["apply", "bad-apply", "revert", "down"].contains(&&*step.verb) {
+            self.change_project(step);
+            return;
+        }
         let command = match step.job {
             Some(number) => self.job_command(number, step),
             None => self.node_command(step),
@@ -106,12 +231,29 @@ impl<'a> Run<'a> {
         let Some((node, command)) = command else {
             return;
         };
-        if let Some(job) = step.job.and_then(|number| self.jobs.get_mut(&number)) {
-            job.commands.insert(step.verb.clone());
-            job.counts.extend(step.get("count"));
-        }
+
         if step.verb == "retry" {
             self.world.fails = None;
+        }
+        // A worker has no table, so the user's node records the command.
+        let job = step
+            .job
+            .and_then(|it| self.jobs.get(&it))
+            .filter(|it| self.is_declared(it));
+        if let (Some(job), Some(entry)) = (job, self.entry(step))
+            && self
+                .world
+                .engine(entry)
+                .is_some_and(|it| !it.roster().is_admin(&node))
+        {
+            let (number, name) = (job.number, name_of(&job.spec));
+            let (edit, value) = match command {
+                Command::Stop(_) => (Edit::stop(), (Field::Runs, 0)),
+                Command::Scale { count, .. } => (Edit::scale(Some(count)), (Field::Count, count)),
+                _ => return self.send(node, command, step),
+            };
+            let request = self.world.declare(entry, Change::Edit(name, edit));
+            return self.wish(step, (entry, request), number, &[value]);
         }
         self.send(node, command, step);
     }
@@ -172,7 +314,7 @@ impl<'a> Run<'a> {
                 if step.verb == "bad-update" {
                     // Without replicas the update would succeed.
                     (job.wanted() > 0).then_some(())?;
-                    spec.ready = Some(job::readiness(None));
+                    *spec = job::with_version(&spec, job::NEVER_READY);
                 }
                 Command::Submit(spec)
             }
@@ -195,11 +337,19 @@ impl<'a> Run<'a> {
                 continue;
             };
             self.world.remark(&format!("reply to {step}: {reply:?}"));
-            if step.kind() == Some(Kind::Job)
-                && let Some(submitted) = step.job.and_then(|number| self.jobs.get_mut(&number))
-            {
-                submitted.was_refused = reply.is_err();
+            let is_copied = self.first_fault.is_none() && !self.plan.uses("workers");
+            for job in self.jobs.values_mut() {
+                job.wishes.retain_mut(|wish| match &reply {
+                    _ if wish.request != request => true,
+                    Ok(_) => {
+                        wish.acknowledged = Some((self.world.now(), is_copied));
+                        true
+                    }
+                    // After a failed write, the result is unknown.
+                    Err(error) => matches!(error, CommandError::Storage(_)),
+                });
             }
+
             let Ok(reply) = reply else { continue };
             if step.kind() == Some(Kind::Operation) {
                 self.activate(step);
@@ -215,21 +365,6 @@ impl<'a> Run<'a> {
                     .map(|(_, job)| job.owners.clone());
                 submitted.ids.push((job, owners.unwrap_or_default()));
                 submitted.disks = submitted.disks.min(copies as usize);
-            }
-            match &*step.verb {
-                "scale" if request > submitted.last_scale => {
-                    (submitted.count, submitted.last_scale) = (step.number("count"), request);
-                }
-                "stop" | "start" | "update" if request > submitted.last_switch => {
-                    (submitted.is_stopped, submitted.last_switch) = (step.verb == "stop", request);
-                    if step.verb == "start"
-                        && submitted.count == 0
-                        && request > submitted.last_scale
-                    {
-                        submitted.count = submitted.spec.count;
-                    }
-                }
-                _ => {}
             }
         }
     }

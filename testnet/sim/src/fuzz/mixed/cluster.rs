@@ -12,7 +12,9 @@ use crate::case::{Latency, Machine};
 use crate::sim::{Options, Sink, World};
 
 /// The capabilities that the generated jobs need, each with the protocol version that introduced it.
-const CAPABILITIES: [(Capability, u32); 8] = [
+const CAPABILITIES: [(Capability, u32); 10] = [
+    (Capability::FILES, 4),
+    (Capability::PREFETCH, 11),
     (Capability::PROCESS_VOLUMES, 4),
     (Capability::VOLUME_COPIES, 4),
     (Capability::READINESS, 4),

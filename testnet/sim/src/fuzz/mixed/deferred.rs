@@ -15,36 +15,30 @@ struct OpenFault {
 const SEPARATING: &str = "partition one-way loss stall pause crash power-off kill-daemon leave restore reinstall destroy disk-stall disk-full";
 
 const OPEN: &[OpenFault] = &[
-    // The cluster does not store the desired state: commands and leases name one job ID.
+    // Commands name one job ID if the job has no project, or a member is of an older version.
     OpenFault {
-        description: "two versions of an exclusive replica overlap",
+        description: "an older node lets two versions of an exclusive replica overlap",
         oracle: "exclusive",
         symptom: "",
-        features: &["update bad-update start"],
+        features: &["update bad-update start", "old", SEPARATING],
     },
     OpenFault {
-        description: "an earlier command wins",
+        description: "an earlier command for an undeclared job wins",
         oracle: "last-command",
-        symptom: "",
+        symptom: "is undeclared",
         features: &["scale stop", SEPARATING],
     },
     OpenFault {
-        description: "one name gets two jobs",
+        description: "an undeclared job is started twice",
         oracle: "replicas",
-        symptom: "several versions",
+        symptom: "is undeclared, and runs in several versions",
         features: &["start", SEPARATING],
     },
     OpenFault {
-        description: "a command during an update reaches only one version",
+        description: "a command during an update reaches only one version of an undeclared job",
         oracle: "last-command",
-        symptom: "",
+        symptom: "is undeclared",
         features: &["scale stop", "update bad-update"],
-    },
-    OpenFault {
-        description: "the withdrawal of a failed submit stops a later update",
-        oracle: "replicas",
-        symptom: "was first refused, and has 0 replicas",
-        features: &["update", "disk-full"],
     },
     // Volumes under combined faults.
     OpenFault {

@@ -1,7 +1,9 @@
 //! The end of every run: all faults end, the cluster must settle, and stopping all jobs must leave nothing behind.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_engine::declared::Change;
 use starling_engine::{Command, Engine, Input, JobState, Target};
 use starling_placement::Amounts;
 
@@ -59,6 +61,17 @@ impl Run<'_> {
                 .into(),
         )])?;
         self.settle(outcomes)?;
+        for node in &self.cluster.nodes[..self.plan.nodes] {
+            for project in self
+                .jobs
+                .values()
+                .filter(|it| it.spec.is_declarable())
+                .map(|it| &it.spec.project)
+                .collect::<BTreeSet<_>>()
+            {
+                self.world.declare(*node, Change::Down(project.clone()));
+            }
+        }
         self.settle_with(Self::stop_all, |run| {
             vec![("leaks", run.leaks()), ("tables", run.tables())]
         })
@@ -195,13 +208,20 @@ impl Run<'_> {
                 .volume_copies()
                 .map(|copy| (&copy.volume, copy.node, copy.taken))
                 .collect();
-            (it.gossip().me(), (homes, copies))
+            (
+                it.gossip().me(),
+                (
+                    homes,
+                    copies,
+                    (!self.plan.uses("old")).then(|| it.declarations().sum()),
+                ),
+            )
         });
         let first = tables.next();
         let differing =
             first.and_then(|first| Some((tables.find(|other| other.1 != first.1)?, first)));
         differing
-            .map(|(one, other)| format!("the volume tables differ:\n  {one:?}\n  {other:?}"))
+            .map(|(one, other)| format!("the tables differ:\n  {one:?}\n  {other:?}"))
             .into()
     }
 }

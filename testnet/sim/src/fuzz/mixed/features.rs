@@ -2,6 +2,7 @@
 //!
 //! A template is a step, or some options of a job. Its first word names the feature. `A..B` draws a number from A to B,
 //! `N` is a node, `NN` a group of nodes, and `J`, `S` and `B` are any earlier job, service and batch job.
+//! `D` is a service or schedule in a project.
 
 use super::plan::Step;
 
@@ -54,7 +55,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Cluster, 15, "wireless N"),
     row(Kind::Cluster, 15, "locked"),
     row(Kind::Cluster, 20, "workers NN"),
-    row(Kind::Cluster, 20, "old N protocol=6..9"),
+    row(Kind::Cluster, 20, "old N protocol=6..10"),
     row(Kind::Cluster, 20, "clock N ahead=0..300 rate=992..1008"),
     row(Kind::Cluster, 30, "batched-input ms=1..20"),
     row(Kind::Cluster, 30, "duplicates percent=1..5"),
@@ -70,13 +71,15 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Job, 20, "deadline N count=1..3 cpu=200..700 ms=5000..30000"),
 
     row(ANY, 40, "project=1..2"),
+    row(Kind::Setting("service web worker schedule"), 75, "applied"),
+    row(SERVICE, 30, "file"),
     row(ANY, 25, "priority=0..3"),
     row(ANY, 20, "gpu=250..1000"),
     row(ANY, 25, "after=J"),
     row(ANY, 25, "slow-stop=1..8"),
     row(ANY, 15, "pinned=N"),
     row(ANY, 15, "max-slowdown=1100..3000"),
-    row(PLAIN, 30, "at-most-once"),
+    row(Kind::Setting("batch service schedule"), 30, "at-most-once"),
     row(PLAIN, 20, "replace-after=1..20"),
     row(PLAIN, 20, "reconcile=0..1"),
     row(PLAIN, 20, "port=80..81"),
@@ -94,6 +97,10 @@ pub(super) const FEATURES: &[Feature] = &[
     row(BATCH, 35, "max-parallel=2..6"),
     row(BATCH, 50, "flaky"),
 
+    row(Kind::Operation, 60, "apply D NN version=0..3 differ=0..1 count=1..4"),
+    row(Kind::Operation, 25, "bad-apply S N version=0..1"),
+    row(Kind::Operation, 30, "revert D N"),
+    row(Kind::Operation, 30, "down D N"),
     row(Kind::Operation, 50, "update S N"),
     row(Kind::Operation, 25, "bad-update S N"),
     row(Kind::Operation, 30, "roll-back S N"),

@@ -68,11 +68,13 @@ impl Generator {
         // Some oracles judge only while there has been no fault.
         let calm = self.rng.random_range(1..rounds / 2);
         let backup = self.rng.random_range(0..=calm);
+        // Commands conflict only if many concern one job.
+        let is_focused = self.rng.random_ratio(1, 5);
         for round in 0..rounds {
             match self.rng.random_range(0..if round < calm { 8 } else { 20 }) {
                 _ if round == 0 => self.submit(),
-                0..4 => self.submit(),
-                4..9 => self.draw(Kind::Operation),
+                0..4 if !is_focused => self.submit(),
+                0..9 => self.draw(Kind::Operation),
                 9..16 => self.draw(Kind::Fault),
                 16..18 => self.push("boot"),
                 _ => self.push("heal"),
@@ -125,6 +127,12 @@ impl Generator {
             });
             self.push("wait ms=100..6000");
         }
+        if let (Some(job), "revert") = (step.job, &*step.verb) {
+            self.push(&format!(
+                "apply j{job} NN version=1..3 differ=0..1 count=1..4"
+            ));
+            self.push("wait ms=100..20000");
+        }
         self.plan.steps.push(step);
     }
 
@@ -136,7 +144,11 @@ impl Generator {
         step.job = Some(last.map_or(0, |last| last + 1));
         for feature in self.enabled.clone() {
             if step.takes(feature.kind)
-                && self.rng.random_bool(0.5)
+                && self.rng.random_bool(if feature.name() == "applied" {
+                    0.8
+                } else {
+                    0.5
+                })
                 && let Some(options) = self.expand(feature.template)
             {
                 let longer = Step::read(&format!("{step} {options}"));
@@ -174,10 +186,11 @@ impl Generator {
                     _ => names.join(" "),
                 }
             }
-            "J" | "S" | "B" => {
+            "J" | "S" | "B" | "D" => {
                 let jobs = self.plan.steps.iter().filter(|step| match word {
                     "S" => ["service", "web", "worker"].contains(&&*step.verb),
                     "B" => step.verb == "batch",
+                    "D" => step.kind() == Some(Kind::Job) && job::spec(step).is_declarable(),
                     _ => step.kind() == Some(Kind::Job),
                 });
                 format!("j{}", jobs.choose(rng)?.job?)

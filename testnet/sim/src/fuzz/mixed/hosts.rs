@@ -8,7 +8,7 @@ use starling_wire::{JobSpec, Restart};
 
 use super::client::Submitted;
 use super::run::Run;
-use crate::sim::Machine;
+use crate::sim::{Machine, UNFETCHABLE};
 
 /// Whether a machine could run a task if it were empty.
 pub(super) fn suits(machine: &Machine, spec: &JobSpec) -> bool {
@@ -91,9 +91,16 @@ impl Run<'_> {
         {
             return Some("the cluster has outgrown `each-node`, and the job is shown as degraded");
         }
+        if self.records(job.number).any(|(_, it)| {
+            !it.state.is_over() && !it.is_updating() && it.spec.env.contains_key(UNFETCHABLE)
+        }) {
+            return Some("its only version cannot be fetched");
+        }
         let is_released = self.history.started.contains_key(&job.number)
             && spec.schedule.is_none()
-            && !job.commands.contains("start");
+            && !job.commands.contains("start")
+            && !(self.is_declared(job)
+                && (job.ids.iter().any(|it| it.0 != job.ids[0].0) || self.first_fault.is_some()));
         if !is_released && !spec.after.iter().all(|after| self.is_complete(&after.name)) {
             return Some("its dependency does not run");
         }
@@ -111,6 +118,12 @@ impl Run<'_> {
             .map(|machine| vacancies(machine, spec))
             .sum();
         (free < needed).then_some("no machine has capacity")
+    }
+
+    pub(super) fn awaits_dependency(&self, job: &Submitted) -> bool {
+        self.records(job.number)
+            .any(|(_, it)| it.is_updating() && it.update.is_none())
+            && !job.spec.after.iter().all(|it| self.is_complete(&it.name))
     }
 
     /// Whether a service runs as many replicas as were ever requested.

@@ -7,11 +7,13 @@ use starling_wire::after::{After, Condition};
 use starling_wire::job::{Partition, Reconcile};
 use starling_wire::sizing::{Bounds, PerformanceTarget};
 use starling_wire::update::Order;
-use starling_wire::{CopyPolicy, JobSpec, Readiness, Restart, Schedule, Sizing, Update};
+use starling_wire::{
+    CopyPolicy, Digest, JobFile, JobSpec, Readiness, Restart, Schedule, Sizing, Update,
+};
 
 use super::plan::Step;
 use crate::load::{App, Program, Workload};
-use crate::sim::SLOW_STOP;
+use crate::sim::{SLOW_STOP, UNFETCHABLE};
 
 /// With this variable, every third task fails until the first `retry`.
 pub(super) const FLAKY: &str = "SIM_FLAKY";
@@ -22,6 +24,31 @@ const KEEP_ALIVE_MS: u64 = 3_600_000;
 
 pub(super) fn number_of(spec: &JobSpec) -> Option<u32> {
     spec.env.get(NUMBER)?.parse().ok()
+}
+
+/// The variable that distinguishes a job's definitions.
+const VERSION: &str = "SIM_VERSION";
+/// The tasks of this version never become ready, and those of the next cannot be fetched.
+pub(super) const NEVER_READY: u32 = 100;
+
+pub(super) fn version_of(spec: &JobSpec) -> u32 {
+    spec.env
+        .get(VERSION)
+        .and_then(|it| it.parse().ok())
+        .unwrap_or(0)
+}
+
+pub(super) fn with_version(spec: &JobSpec, version: u32) -> JobSpec {
+    let mut spec = spec.clone();
+    if version > 0 {
+        spec.env.insert(VERSION.into(), version.to_string());
+    }
+    if version == NEVER_READY {
+        spec.ready = Some(readiness(None));
+    } else if version > NEVER_READY {
+        spec.env.insert(UNFETCHABLE.into(), "1".into());
+    }
+    spec
 }
 
 pub(super) fn project(step: &Step) -> String {
@@ -140,6 +167,14 @@ fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
     let number = step.number(key);
     match key {
         "project" => spec.project = project(step),
+        "applied" if spec.project.is_empty() => spec.project = "p1".into(),
+        "file" => spec.files.push(JobFile {
+            hash: Digest([1; 32]),
+            size: 1,
+            mode: 0o644,
+            dest: "input".into(),
+            step: String::new(),
+        }),
         "priority" => spec.sharing.priority = Priority::ALL.get(number as usize).copied(),
         "gpu" => spec.sharing.resources = [("gpu".into(), number)].into(),
         "after" => spec.after.push(After {

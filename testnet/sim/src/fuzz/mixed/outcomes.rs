@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use starling_engine::declared::name_of;
 use starling_engine::{EventKind, Job, TaskState};
 use starling_wire::job::Reconcile;
 use starling_wire::{JobId, Restart};
 
 use super::client::Submitted;
 use super::hosts::suits;
-use super::job::FLAKY;
+use super::job::{FLAKY, version_of};
+use super::model::Field;
 use super::run::{Run, Verdict};
 use crate::sim::Machine;
 
@@ -19,7 +21,13 @@ const RUN_INTERVAL: Duration = Duration::from_secs(65);
 
 impl Run<'_> {
     pub(super) fn outcomes(&self, job: &Submitted) -> Vec<(&'static str, Verdict)> {
-        let Some((id, _)) = job.ids.first() else {
+        let is_declared = self.is_declared(job);
+        let Some(id) = job
+            .ids
+            .first()
+            .map(|it| &it.0)
+            .or_else(|| is_declared.then_some(&JobId(0)))
+        else {
             return Vec::new();
         };
         let mut verdicts = match &job.spec {
@@ -28,6 +36,15 @@ impl Run<'_> {
                 ("replicas", self.replicas(job)),
                 ("last-command", self.last_command(job)),
                 ("status", self.status(job)),
+                (
+                    "version",
+                    self.version(
+                        job,
+                        self.processes_of(job)
+                            .map(|it| version_of(&it.2.spec))
+                            .next(),
+                    ),
+                ),
             ],
             spec if spec.batch.offers => vec![("completion", self.launches(job, *id))],
             _ => vec![
@@ -37,14 +54,16 @@ impl Run<'_> {
             ],
         };
         let is_stored = |id: &JobId| self.world.live().any(|machine| machine.stores(*id));
-        let is_lost = self.may_be_lost(job) && !job.ids.iter().all(|(id, _)| is_stored(id));
+        let is_lost =
+            !is_declared && self.may_be_lost(job) && !job.ids.iter().all(|(id, _)| is_stored(id));
         let can_own = |it: &&Machine| {
             it.engine
                 .as_ref()
                 .is_some_and(|it| it.gossip().my_fixed().protocol >= 8)
                 || !job.spec.sharing.is_specified()
         };
-        let lacks_quorum = job.ids.len() > 1
+        let lacks_quorum = !is_declared
+            && job.ids.len() > 1
             && self.destroyed.len() > 1
             && self.world.live().filter(can_own).count() == 1;
         for (_, verdict) in &mut verdicts {
@@ -57,7 +76,12 @@ impl Run<'_> {
                         Verdict::Excused("an update has lost two of its three owners for good")
                 }
                 Verdict::Violated(problem) => {
-                    *problem = format!("{} {problem}{}", job.spec.name, self.describe(job))
+                    let kind = if is_declared || job.spec.restart != Restart::Always {
+                        ""
+                    } else {
+                        "is undeclared, and "
+                    };
+                    *problem = format!("{} {kind}{problem}{}", job.spec.name, self.describe(job))
                 }
                 _ => {}
             }
@@ -92,20 +116,18 @@ impl Run<'_> {
                 .flat_map(|it| it.min..=it.max.unwrap_or(it.min)),
         );
         counts.extend(
-            (job.commands.contains("stop") || job.spec.sizing.sleep_after_ms.is_some())
-                .then_some(0),
+            (job.commands.contains("stop")
+                || self.predicted(job, Field::Runs).contains(&0)
+                || job.spec.sizing.sleep_after_ms.is_some())
+            .then_some(0),
         );
         self.compare_count(job, &counts)
     }
 
     fn compare_count(&self, job: &Submitted, counts: &BTreeSet<u32>) -> Verdict {
         let running = self.processes_of(job).count() as u32;
-        let refused = if job.was_refused {
-            "was first refused, and "
-        } else {
-            ""
-        };
-        let problem = format!("{refused}has {running} replicas instead of {counts:?}");
+
+        let problem = format!("has {running} replicas instead of {counts:?}");
         match counts.last() {
             _ if counts.contains(&running) => Verdict::Holds,
             Some(most) if running < *most => self.lacks(job, problem),
@@ -113,19 +135,59 @@ impl Run<'_> {
         }
     }
 
+    /// Whether one of the last updates was reported as failed, so that an earlier version stays.
+    fn is_rolled_back(&self, job: &Submitted) -> bool {
+        self.last_wishes(job, Field::Version)
+            .0
+            .iter()
+            .any(|it| self.has_failed(job, it.value, it.sent))
+    }
+
     fn last_command(&self, job: &Submitted) -> Verdict {
-        if self
-            .requests
-            .values()
-            .any(|step| step.job == Some(job.number))
+        let runs = self.predicted(job, Field::Runs);
+        if !runs.contains(&1) {
+            return self.compare_count(job, &[0].into());
+        }
+        if job.spec.sharing.each_node || !job.spec.sizing.is_default() {
+            return Verdict::Excused("the cluster chooses the count");
+        }
+        let (mut counts, versions) = (
+            self.predicted(job, Field::Count),
+            self.last_wishes(job, Field::Version).0,
+        );
+        if self.is_rolled_back(job)
+            && self
+                .last_wishes(job, Field::Count)
+                .0
+                .iter()
+                .any(|it| versions.iter().any(|other| other.request == it.request))
         {
-            Verdict::Excused("a command got no reply")
-        } else if job.is_stopped {
-            self.compare_count(job, &[0].into())
-        } else if job.spec.sharing.each_node || !job.spec.sizing.is_default() {
-            Verdict::Excused("the cluster chooses the count")
-        } else {
-            self.compare_count(job, &[job.count].into())
+            // The count of a failed update is rolled back with it.
+            counts.extend(&job.counts);
+        }
+        counts.extend(runs.contains(&0).then_some(0));
+        match self.compare_count(job, &counts) {
+            Verdict::Violated(_) if self.awaits_dependency(job) => {
+                Verdict::Excused("its update waits for a dependency")
+            }
+            verdict => verdict,
+        }
+    }
+
+    /// The definition of the last command runs.
+    fn version(&self, job: &Submitted, running: Option<u32>) -> Verdict {
+        let versions = self.predicted(job, Field::Version);
+        match running {
+            _ if !self.is_declared(job) => Verdict::Excused("it is not declared"),
+            None => Verdict::Excused("it has no task"),
+            Some(version) if versions.contains(&version) => Verdict::Holds,
+            Some(_) if self.is_rolled_back(job) => Verdict::Excused("its last update has failed"),
+            Some(_) if self.awaits_dependency(job) => {
+                Verdict::Excused("its update waits for a dependency")
+            }
+            Some(version) => {
+                Verdict::Violated(format!("runs version {version} instead of {versions:?}"))
+            }
         }
     }
 
@@ -158,10 +220,26 @@ impl Run<'_> {
 
     fn schedule(&self, job: &Submitted) -> Verdict {
         let last = self.history.started.get(&job.number);
-        if job.commands.contains("stop") {
+        let active = self
+            .records(job.number)
+            .map(|it| it.1)
+            .filter(|it| it.spec.run_of.is_none() && !it.state.is_over());
+        let (active, runs) = (
+            active.map(|it| it.id).collect::<BTreeSet<_>>().len() as u32,
+            self.predicted(job, Field::Runs),
+        );
+        if job.commands.contains("stop") && !self.is_declared(job) {
             Verdict::Excused("it was stopped")
-        } else if last.is_some_and(|at| self.world.now().since(*at) < RUN_INTERVAL) {
+        } else if !runs.contains(&active) {
+            Verdict::Violated(format!("has {active} active schedules instead of {runs:?}"))
+        } else if active == 0 {
             Verdict::Holds
+        } else if last.is_some_and(|at| self.world.now().since(*at) < RUN_INTERVAL) {
+            if self.is_declared(job) {
+                self.version(job, self.history.versions.get(&job.number).copied())
+            } else {
+                Verdict::Holds
+            }
         } else {
             self.lacks(job, "has missed a run".to_owned())
         }
@@ -287,8 +365,31 @@ impl Run<'_> {
             if it.is_updating() {
                 let _ = write!(text, ", {:?}", it.update);
             }
+            if let Some(reason) = self
+                .world
+                .engine(node)
+                .and_then(|engine| engine.update_reason(*id))
+            {
+                let _ = write!(text, ", {reason}");
+            }
             if let Some((_, waits)) = &it.waits {
                 let _ = write!(text, ", waits for {waits}");
+            }
+        }
+        for machine in self.world.live().take(8) {
+            if let Some(table) = machine.engine.as_ref().map(|it| it.declarations())
+                && let Some(row) = table.service(&name_of(&job.spec))
+            {
+                let current = row
+                    .current
+                    .as_ref()
+                    .map(|it| (it.job, it.phase, it.actor, &it.owners));
+                let _ = write!(
+                    text,
+                    "\n  {:?} has it as {:?}: {current:?}",
+                    machine.node,
+                    table.progress(row)
+                );
             }
         }
         text

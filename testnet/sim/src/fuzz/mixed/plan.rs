@@ -81,7 +81,7 @@ impl Step {
         let template = templates.find(|it| it.split(' ').next() == Some(&self.verb));
         let template = template.ok_or_else(|| format!("unknown step `{}`", self.verb))?;
         let takes = |any: &[&str]| template.split(' ').any(|word| any.contains(&word));
-        let takes_job = takes(&["J", "S", "B"]) || self.kind() == Some(Kind::Job);
+        let takes_job = takes(&["J", "S", "B", "D"]) || self.kind() == Some(Kind::Job);
         let mut required = template.split(' ').filter_map(|word| word.split_once('='));
         if takes_job != self.job.is_some()
             || takes(&["N", "NN"]) == self.nodes.is_empty()

@@ -72,6 +72,8 @@ pub(super) struct Run<'a> {
     /// The machines that have lost data, including those that were restored.
     pub(super) erased: Vec<NodeId>,
     pub(super) history: History,
+    /// The time of the first step that can keep a command from a node.
+    pub(super) first_fault: Option<Time>,
     /// Features, and until when they are active.
     active: Vec<(Set, Time)>,
     report: Report,
@@ -105,6 +107,7 @@ impl Plan {
             destroyed: BTreeSet::new(),
             erased: Vec::new(),
             history: History::default(),
+            first_fault: None,
             active: Vec::new(),
             report: Report::default(),
             faults: 0,
@@ -136,6 +139,9 @@ impl Run<'_> {
         self.settle(|run| vec![("views", run.views())])?;
         for step in &self.plan.steps {
             self.world.remark(&format!("step: {step}"));
+            if step.kind() == Some(Kind::Fault) || step.verb == "leave" {
+                self.first_fault.get_or_insert_with(|| self.world.now());
+            }
             match (step.kind(), &*step.verb) {
                 (Some(Kind::Cluster), _) => self.active.push((step.features(), Time(u64::MAX))),
                 (Some(Kind::Job), _) => self.submit(step),

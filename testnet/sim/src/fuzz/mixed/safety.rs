@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use starling_engine::{Event, EventKind, TaskState};
+use starling_engine::{Event, EventKind, RequestId, TaskState};
 use starling_wire::job::Partition;
-use starling_wire::{JobId, NodeId, Restart, TaskId, Time};
+use starling_wire::{JobId, JobSpec, NodeId, Restart, TaskId, Time};
 
 use super::client::Submitted;
-use super::job::number_of;
+use super::job::{number_of, version_of};
 use super::run::{Failure, Run, Verdict};
 use crate::sim::{Machine, Runs};
 
@@ -23,6 +23,12 @@ pub(super) struct History {
     starts: usize,
     /// The last start of each of the plan's jobs.
     pub(super) started: BTreeMap<u32, Time>,
+    /// The version of that start.
+    pub(super) versions: BTreeMap<u32, u32>,
+    /// The plan's job and the definition of each update.
+    updates: BTreeMap<JobId, (u32, u32)>,
+    /// The commands that may stop all jobs of a project.
+    pub(super) project_stops: BTreeSet<RequestId>,
     /// The nodes that announced the end of each job.
     pub(super) announced: BTreeMap<JobId, Vec<NodeId>>,
     /// The jobs that an owner has shown as finished.
@@ -38,6 +44,7 @@ impl Run<'_> {
         self.observe();
         let mut verdicts = Vec::new();
         for (_, spec) in &self.world.started[self.history.starts..] {
+            verdicts.extend(self.repeated_run(spec).map(|it| ("exclusive", it)));
             for after in &spec.after {
                 let is_early = !self
                     .world
@@ -79,6 +86,9 @@ impl Run<'_> {
             history
                 .started
                 .extend(number_of(spec).map(|number| (number, *at)));
+            history
+                .versions
+                .extend(number_of(spec).map(|number| (number, version_of(spec))));
         }
         for (_, node, event) in &world.events[history.events..] {
             if let (EventKind::JobFinished, Some(job)) = (event.kind, event.job) {
@@ -89,9 +99,20 @@ impl Run<'_> {
             .live()
             .flat_map(|it| &it.engine)
             .flat_map(|it| it.jobs());
-        history
-            .finished
-            .extend(records.filter(|job| job.state.is_over()).map(|job| job.id));
+        for job in records {
+            history
+                .finished
+                .extend(job.state.is_over().then_some(job.id));
+            if let Some(submitted) = number_of(&job.spec).and_then(|it| self.jobs.get_mut(&it))
+                && history
+                    .updates
+                    .insert(job.id, (submitted.number, version_of(&job.spec)))
+                    .is_none()
+                && job.spec.version().is_some()
+            {
+                submitted.ids.push((job.id, job.owners.clone()));
+            }
+        }
         for node in &self.cluster.nodes[..self.plan.nodes] {
             let apart = world
                 .live()
@@ -105,6 +126,21 @@ impl Run<'_> {
                 history.minorities.remove(node);
             }
         }
+    }
+
+    /// Whether the user was notified that an update to a version has failed, at or after `since`.
+    pub(super) fn has_failed(&self, job: &Submitted, version: u32, since: Time) -> bool {
+        self.world.events.iter().any(|(at, _, event)| {
+            *at >= since
+                && event.kind == EventKind::UpdateTakenBack
+                && !["superseded", "a user requested"]
+                    .iter()
+                    .any(|it| event.detail.contains(it))
+                && event
+                    .job
+                    .and_then(|id| self.history.updates.get(&id))
+                    .is_some_and(|it| *it == (job.number, version))
+        })
     }
 
     pub(super) fn note_restored(&mut self, node: NodeId) {
@@ -168,18 +204,36 @@ impl Run<'_> {
         })
     }
 
-    /// Two versions of a single replica do not run at once if it is at-most-once, or in the same volume.
+    /// Only one version of an at-most-once schedule runs for each time.
+    fn repeated_run(&self, spec: &JobSpec) -> Option<Verdict> {
+        let run = spec.run_of.filter(|_| spec.partition == Partition::Stop)?;
+        let is_twin = |other: &JobSpec| other.name == spec.name && other.run_of != Some(run);
+        Some(
+            self.world
+                .started
+                .iter()
+                .any(|it| is_twin(&it.1))
+                .then(|| format!("two versions have run {}", spec.name))
+                .into(),
+        )
+    }
+
+    /// Two versions of an at-most-once replica do not run at once, nor do those of a single replica in one volume.
     fn exclusive(&self, job: &Submitted) -> Option<Verdict> {
         let (spec, is_leased) = (&job.spec, job.spec.partition == Partition::Stop);
         let is_single = spec.restart == Restart::Always
             && job.counts.last() == Some(&1)
             && !spec.sharing.each_node;
-        if !is_single || (!is_leased && spec.volumes.is_empty()) {
+        if spec.restart != Restart::Always
+            || (!is_leased && (!is_single || spec.volumes.is_empty()))
+        {
             return None;
         }
         let overlap = self.processes_of(job).find(|(here, one, _)| {
             self.processes_of(job).any(|(there, other, _)| {
-                one.job != other.job && (is_leased || here.node == there.node)
+                one.job != other.job
+                    && (is_leased || here.node == there.node)
+                    && (is_single || one.index == other.index)
             })
         });
         Some(

@@ -64,7 +64,16 @@ impl World {
         }
         let refuses = machine.disk.condition == Condition::Refuses;
         let fault = refuses.then(|| Outcome::Moved("the disk takes no writes".to_owned()));
-        let cannot = machine.cannot_start.clone().map(Outcome::NotStarted);
+        let missing = || {
+            spec.env
+                .contains_key(crate::sim::UNFETCHABLE)
+                .then(|| "no node has the file".to_owned())
+        };
+        let cannot = machine
+            .cannot_start
+            .clone()
+            .or_else(missing)
+            .map(Outcome::NotStarted);
         if let Some(outcome) = fault.or(cannot) {
             self.audit_exit(task, spec, &outcome);
             let ended = Input::Task(TaskEvent::Ended {

@@ -141,6 +141,7 @@ impl Owner {
         }
         if is_newer {
             self.rescale(id, copy.scale, ctx);
+            self.confirm_with(from, id, ctx);
         }
         if let Some(sizing) = &copy.sizing {
             let lacks_slots = |job: &Job| sizing.slots > job.len() && !job.scale.is_original();

@@ -107,6 +107,7 @@ impl Owner {
         self.replication.add_job(&job, ctx.me);
 
         self.workloads.add_job(&job);
+        self.reconciler.add_job(&job);
         self.jobs.insert(job);
     }
 }

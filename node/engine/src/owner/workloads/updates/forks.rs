@@ -1,4 +1,5 @@
-//! Versions of a service that a partition has separated. Of the completed ones, the one submitted last stays.
+//! Versions of an undeclared job that a partition has separated. Of the completed ones, the one submitted last stays. This
+//! serves jobs without a project, and clusters with members before protocol 11.
 //!
 //! Each side may have replaced all owners, and the records that link the versions may have expired. So every update names
 //! the first version of its service, and acting owners report their current versions to all members in turn.
@@ -39,7 +40,10 @@ impl Owner {
 
     /// Reports the completed updates that this node acts for to the next few members.
     pub(in crate::owner) fn report_versions(&self, ctx: &mut Ctx<'_>) {
-        let updated = self.jobs.values().filter(|job| job.update.complete);
+        let updated = self
+            .jobs
+            .values()
+            .filter(|job| job.update.complete && !self.is_declared(&job.spec));
         let current = self.current_versions(updated, ctx);
         if current.is_empty() {
             return;
@@ -121,6 +125,9 @@ impl Owner {
             }
             return;
         }
+        if self.is_declared(&job.spec) {
+            return;
+        }
         let is_later =
             other.job != other.service && job.version_key() < (other.submitted, other.job);
         if !job.is_updating() {
@@ -177,7 +184,11 @@ impl Owner {
     /// Whether a third job has replaced `before`, or an earlier version, without the knowledge of this job's owners.
     /// Of two that are complete the later one stays.
     pub(super) fn is_superseded(&self, before: JobId, id: JobId) -> bool {
-        let Some(job) = self.jobs.get(&id) else {
+        let Some(job) = self
+            .jobs
+            .get(&id)
+            .filter(|job| !self.is_declared(&job.spec))
+        else {
             return false;
         };
         let old = self.jobs.get(&before);
@@ -198,6 +209,9 @@ impl Owner {
         let Some(job) = self.jobs.get(&id).filter(|job| job.update.complete) else {
             return;
         };
+        if self.is_declared(&job.spec) {
+            return self.reconciler.note_change(job);
+        }
         let is_rival = |other: &&Job| {
             let is_current = other.update.complete && other.state == JobState::Active;
             other.spec.replaces == job.spec.replaces

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use starling_wire::job::Partition;
 use starling_wire::update::{OnFailure, Order};
 use starling_wire::{JobId, JobSpec, NodeId, Outcome, Time, Update, UpdateProgress};
 
@@ -16,11 +17,15 @@ const CAPACITY_TIMEOUT: Duration = Duration::from_secs(3);
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(600);
 /// An update fails when one of its tasks has crashed this often.
 const MAX_CRASHES: u32 = 3;
+/// The reason of an update that waits for its hosts.
+const FETCHING: &str = "fetching its images, files and secrets";
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Step {
     Wait,
     Advance(UpdateProgress),
+    /// The next step stops an old task, and the hosts lack the content of its replacement.
+    Fetch,
     /// Old tasks of the last step are still placed. Another owner may have made that step during a partition.
     Withdraw,
     Complete,
@@ -35,7 +40,7 @@ pub(in crate::owner) struct Updates {
     /// When each update last advanced or was rolled back, and how many tasks were ready then.
     progress: BTreeMap<JobId, (Time, u32)>,
 
-    /// The reason why each update was paused or rolled back.
+    /// The reason why each update waits, or was paused or rolled back.
     reasons: BTreeMap<JobId, String>,
     /// For updates whose earlier job is unknown here, the node that reported acting for that job.
     holders: BTreeMap<JobId, NodeId>,
@@ -80,6 +85,13 @@ impl Updates {
 
     pub(super) fn note_progress(&mut self, id: JobId, at: Time, ready: u32) {
         self.progress.insert(id, (at, ready));
+    }
+
+    /// Keeps an update from timing out, although it has lacked capacity for long enough to stop an old task.
+    pub(super) fn extend(&mut self, id: JobId, now: Time) {
+        if let Some((since, _)) = self.progress.get_mut(&id) {
+            *since = (*since).max(now - CAPACITY_TIMEOUT);
+        }
     }
 
     pub(super) fn reset_progress(&mut self, id: JobId) {
@@ -128,7 +140,7 @@ impl Updates {
         &mut self,
         job: &Job,
         old: Option<&Job>,
-        lacks_capacity: bool,
+        (lacks_capacity, is_fetched): (bool, bool),
         now: Time,
     ) -> Step {
         let usual = Update::default();
@@ -138,6 +150,18 @@ impl Updates {
         let (since, most) = known.unwrap_or((now, 0));
         let since = if ready > most { now } else { since };
         let within = Duration::from_millis(update.within_ms);
+        if self
+            .reasons
+            .remove(&job.id)
+            .is_some_and(|it| it == FETCHING)
+            && !is_fetched
+            && since + within <= now
+        {
+            return Step::Fail(
+                update.on_failure,
+                "its images, files or secrets did not arrive in time".to_owned(),
+            );
+        }
         if let Some(failure) = failure(job, since + within <= now) {
             return Step::Fail(update.on_failure, failure);
         }
@@ -148,7 +172,14 @@ impl Updates {
             old_placed: old.map_or(0, |old| old.counts.starting + old.counts.running),
         };
         let stops_first = match update.order {
-            _ if job.spec.sharing.each_node => true,
+            _ if job.spec.sharing.each_node || seen.wanted == 0 => true,
+            _ if old
+                .into_iter()
+                .chain([job])
+                .any(|it| it.spec.partition == Partition::Stop) =>
+            {
+                true
+            }
             Order::StartFirst => false,
             Order::StopFirst => true,
             Order::Automatic => {
@@ -157,6 +188,11 @@ impl Updates {
             }
         };
         let step = next(stops_first, update.at_once, seen, job.update);
+        if stops_first && !is_fetched && step.withdrawn > job.update.withdrawn {
+            self.note_progress(job.id, since, ready.max(most));
+            self.set_reason(job.id, FETCHING);
+            return Step::Fetch;
+        }
         let advances = step != job.update;
         let since = if advances { now } else { since };
         self.note_progress(job.id, since, ready.max(most));
@@ -255,19 +291,25 @@ mod tests {
     fn the_old_task_stops_first_only_after_a_wait_for_capacity() {
         let (mut updates, old, mut new) = (Updates::default(), running(1), job(2, 1));
         assert_eq!(
-            updates.advance(&new, Some(&old), true, at(0)),
+            updates.advance(&new, Some(&old), (true, true), at(0)),
             advance(1, 0)
         );
         new.update.released = 1;
-        assert_eq!(updates.advance(&new, Some(&old), true, at(2)), Step::Wait);
-        assert_eq!(updates.advance(&new, Some(&old), false, at(3)), Step::Wait);
         assert_eq!(
-            updates.advance(&new, Some(&old), true, at(3)),
+            updates.advance(&new, Some(&old), (true, true), at(2)),
+            Step::Wait
+        );
+        assert_eq!(
+            updates.advance(&new, Some(&old), (false, true), at(3)),
+            Step::Wait
+        );
+        assert_eq!(
+            updates.advance(&new, Some(&old), (true, true), at(3)),
             advance(1, 1)
         );
         new.update.withdrawn = 1;
         assert_eq!(
-            updates.advance(&new, Some(&old), true, at(4)),
+            updates.advance(&new, Some(&old), (true, true), at(4)),
             Step::Withdraw
         );
     }
@@ -277,8 +319,8 @@ mod tests {
         let (mut updates, old, mut new) = (Updates::default(), running(1), job(2, 1));
         new.update.released = 1;
         let within = Update::default().within_ms / 1_000;
-        let steps =
-            [0, within - 1, within].map(|now| updates.advance(&new, Some(&old), false, at(now)));
+        let steps = [0, within - 1, within]
+            .map(|now| updates.advance(&new, Some(&old), (false, true), at(now)));
         assert!(matches!(
             steps,
             [Step::Wait, Step::Wait, Step::Fail(OnFailure::RollBack, _)]

@@ -1,0 +1,191 @@
+//! The table of declarations: the services and schedules that users have asked for. Since protocol 11.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use starling_spec::JobSpec;
+pub use starling_spec::version::{OFFLINE_WAIT, Transition, Version};
+use starling_types::{Digest, JobId, NodeId, StaticHash, Time};
+
+use crate::jobs::JobMessage;
+use crate::replicas::Acting;
+use crate::sharing::SharingMessage;
+
+/// A project, and the name of a job in it.
+pub type Name = (String, String);
+
+/// The position of a command in the order of its project's commands: a hybrid logical clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Stamp {
+    /// The cluster's time, or later than all stamps that the node had seen in the project.
+    pub at: Time,
+    /// The node that accepted the command. `None` for a value that was adopted from a running job.
+    pub node: Option<NodeId>,
+}
+
+/// The command that has written a register.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Verb {
+    #[default]
+    Apply,
+    Rollback,
+    Scale,
+    Start,
+    Stop,
+    Down,
+}
+
+/// A value of which the write with the greatest stamp wins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Register<T> {
+    pub stamp: Stamp,
+    pub value: T,
+    pub verb: Verb,
+    /// The last write of another node that this one knew of.
+    pub replaces: Time,
+}
+
+/// A service or schedule. Commands write its registers, and owners the other fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    pub name: Name,
+    pub definition: Register<StaticHash>,
+    /// `None` lets the target choose.
+    pub count: Register<Option<u32>>,
+    pub run: Register<bool>,
+    pub failure: Option<Failure>,
+    pub current: Option<Current>,
+}
+
+/// An update that was rolled back automatically.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Failure {
+    /// The stamp of its definition.
+    pub stamp: Stamp,
+    /// The count of the version that keeps running.
+    pub count: Option<u32>,
+    pub reason: String,
+}
+
+/// The state of a service's current job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Phase {
+    Active,
+    /// Its tasks have used up their attempts.
+    Finished,
+    Stopped,
+    /// All its owners know of the stop, so the next job may get its leases from other nodes.
+    Vacated,
+}
+
+/// The greatest version that is not an unfinished update, with all that is needed to rebuild its record.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Current {
+    pub version: Version,
+    pub job: JobId,
+    /// Increases with each change of the fields below.
+    pub serial: u32,
+    pub phase: Phase,
+    pub term: u32,
+    pub actor: NodeId,
+    pub owners: Vec<NodeId>,
+    /// The time of the last command that the acting owner has carried out.
+    pub settled: Time,
+    /// The update in progress.
+    pub next: Option<JobId>,
+    pub spec: StaticHash,
+    pub taker: NodeId,
+    pub submitted: Time,
+    pub first_version: Option<JobId>,
+    pub is_leased: bool,
+    /// Whether it still waits for the jobs in its `after`.
+    pub is_gated: bool,
+    /// The last scheduled time that it had handled when it stopped, in seconds since 1970.
+    pub planned: u64,
+}
+
+/// A project that was taken down at some time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Project {
+    pub name: String,
+    /// Competes with the `run` register of each service. Its value is false.
+    pub down: Register<bool>,
+    /// The rows that no command has written after this time are deleted. It is never later than `down`.
+    pub purged: Time,
+}
+
+/// The result of a revision.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Verdict {
+    Open,
+    Applied,
+    Failed(String),
+}
+
+/// The state that an `apply` or a rollback of a project has declared.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Revision {
+    pub project: String,
+    pub stamp: Stamp,
+    pub verdict: Verdict,
+    /// Concurrent revisions can have the same number.
+    pub number: u32,
+    pub author: String,
+    /// The applied files in the content store.
+    pub source: Option<Digest>,
+    /// The revision that a rollback has returned to.
+    pub restores: Option<u32>,
+    /// The definition and count of each service that should run.
+    pub services: Vec<(StaticHash, Option<u32>)>,
+}
+
+/// A row of the table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Entry {
+    Project(Project),
+    Service(Arc<Service>),
+    Revision(Arc<Revision>),
+    /// Stored while another row refers to it.
+    Definition(StaticHash, Arc<JobSpec>),
+}
+
+/// A job of which no admin seems to take care.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Orphan {
+    pub name: Name,
+    pub job: JobId,
+    pub version: Option<Version>,
+}
+
+/// A message about declarations and their updates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeclaredMessage {
+    /// The checksum of the table. A receiver with another one responds with [`Self::Buckets`].
+    #[serde(rename = "s")]
+    Sum(u64),
+    /// The checksums of the table's parts, and whether they answer the receiver's. It responds with differing parts.
+    Buckets(Vec<u64>, bool),
+    Entries(Vec<Entry>),
+    /// Rows of a command, with a number that [`Self::Stored`] echoes when they are on disk.
+    Store(u64, Vec<Entry>),
+    Stored(u64),
+    /// Asks which of these jobs the receiver has a record of.
+    Locate(Vec<JobId>),
+    Located(Vec<JobId>),
+    /// Asks a worker to hand a job to an admin.
+    HandOver(JobId),
+    /// Asks an admin whether these jobs should run.
+    Orphans(Vec<Orphan>),
+    /// The orphans that must stop, and the owners of the others.
+    Directions(Vec<JobId>, Vec<Acting>),
+    /// Asks a host to fetch the images, files and secrets of a job. It is repeated until [`Self::Fetched`] arrives.
+    Fetch(JobId, Arc<JobSpec>),
+    /// The end of a fetch, with its error.
+    Fetched(JobId, Option<String>),
+}
+
+impl From<DeclaredMessage> for JobMessage {
+    fn from(message: DeclaredMessage) -> Self {
+        SharingMessage::Declared(message).into()
+    }
+}

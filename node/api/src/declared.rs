@@ -1,0 +1,116 @@
+//! The services and schedules that a project should run, and its history.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::JobRequest;
+
+/// Services and schedules that should run. The cluster creates, updates and scales their jobs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(default, deny_unknown_fields)]
+pub struct Declaration {
+    /// The definitions. Each has a name and the project.
+    pub jobs: Vec<JobRequest>,
+    /// Names whose running versions keep their images, even if a tag refers to a newer one by now.
+    pub keep_images: Vec<String>,
+    /// Names that should not run.
+    pub stop: Vec<String>,
+    /// Whether all names that are not in `jobs` should not run. Default: false.
+    pub prune: bool,
+    /// The applied files, without secret values. Without this field, the change is not recorded as a revision.
+    pub source: Option<Vec<SourceFile>>,
+}
+
+/// A file of a revision.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct SourceFile {
+    /// The file's name, without its directory.
+    pub name: String,
+    /// Its text.
+    pub text: String,
+}
+
+/// The declared services and schedules of a project.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct DeclaredProject {
+    /// Whether this node accepts declarations. It does not if it is a worker, or a member runs an older version.
+    pub declares: bool,
+    /// The services and schedules, by name.
+    pub services: Vec<DeclaredService>,
+    /// Warnings about the request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// A declared service or schedule.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct DeclaredService {
+    /// Its name in the project.
+    pub name: String,
+    /// Identifies its declared definition.
+    pub definition: String,
+    /// How far the last command has been carried out.
+    pub state: DeclaredState,
+    /// ID of its newest job, except an update that was rolled back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<String>,
+    /// The reason for the state `failed`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// The state of a declared service or of a revision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum DeclaredState {
+    /// An update is in progress.
+    Updating,
+    /// The jobs have the declared definitions.
+    Applied,
+    /// An update was rolled back.
+    Failed,
+    /// The service should not run.
+    Stopped,
+    /// A later command came before the revision, or the definition in the request, was applied.
+    Superseded,
+    /// No owner has acted yet, or the previous job has yet to exit.
+    #[default]
+    #[serde(other)]
+    Pending,
+}
+
+/// The state that an `apply` or a rollback has declared.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct RevisionView {
+    /// Its number, which increases within the project.
+    pub revision: u32,
+    /// The time of the command, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The user who gave the command.
+    pub author: String,
+    /// The result.
+    pub result: DeclaredState,
+    /// The reason for the result `failed`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// The revision that a rollback has returned to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restores: Option<u32>,
+    /// The services and schedules that it added, changed or stopped. All of them for the oldest revision.
+    pub changed: Vec<String>,
+}
+
+/// Selects a revision of a project.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(default, deny_unknown_fields)]
+pub struct RevisionRef {
+    /// Its number. Default: the latest.
+    pub revision: Option<u32>,
+}

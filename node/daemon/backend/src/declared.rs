@@ -1,0 +1,354 @@
+//! Declarations of projects: prepares definitions for the engine, and answers from its table.
+
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use starling_api::{ApiError, DeclaredProject, DeclaredState, RevisionView, codes};
+use starling_content::Hold;
+use starling_engine::declared::{Apply, Change, Edit, Progress, Provenance, name_of};
+use starling_engine::{Engine, Step};
+use starling_http::backend::projects::{ProjectChange, Projects, Response, about_job};
+use starling_request::{request_from_spec, spec_from_request};
+use starling_views::declared as views;
+use starling_wire::declared::{Name, Transition};
+use starling_wire::{Digest, JobId, JobSpec};
+
+use super::updates::FILE_TRANSFER_TIMEOUT;
+use super::{Cluster, Owner, warn};
+
+/// Number of definitions that are prepared at a time.
+const CONCURRENT_JOBS: usize = 8;
+/// Interval at which the table is checked for a new job.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// A definition that the engine accepts.
+struct Prepared {
+    spec: JobSpec,
+    is_running: bool,
+    warnings: Vec<String>,
+    _holds: Vec<Hold>,
+}
+
+/// Whether the tasks of two definitions differ at most in their images.
+fn has_same_tasks(old: &JobSpec, new: &JobSpec) -> bool {
+    // An earlier version may have converted the same request differently.
+    let converted = |spec: &JobSpec| spec_from_request(request_from_spec(spec)).ok();
+    converted(old)
+        .zip(converted(new))
+        .is_some_and(|(old, new)| old.transition_to(&new) <= Transition::Retarget)
+}
+
+/// The state of a project just after this node has declared these definitions.
+fn view_after(engine: &Engine, project: &str, specs: &[JobSpec]) -> DeclaredProject {
+    let (table, mut view) = (engine.declarations(), views::project(engine, project));
+    for spec in specs {
+        if let Some(service) = table.service(&name_of(spec))
+            && service.definition.stamp.node != Some(engine.gossip().me())
+            && table
+                .definition(service.definition.value)
+                .is_some_and(|it| !has_same_tasks(it, spec))
+            && let Some(service) = view.services.iter_mut().find(|it| it.name == spec.name)
+        {
+            service.state = DeclaredState::Superseded;
+        }
+    }
+    view
+}
+
+impl Projects for Cluster {
+    fn declared(&self, project: String) -> Response<'_, DeclaredProject> {
+        Box::pin(
+            self.local
+                .read(move |engine| views::project(engine, &project)),
+        )
+    }
+
+    fn declare(&self, change: ProjectChange) -> Response<'_, DeclaredProject> {
+        Box::pin(self.apply_change(change))
+    }
+
+    fn stop_project(&self, project: String) -> Response<'_, DeclaredProject> {
+        Box::pin(async move {
+            self.write(Change::Down(project.clone())).await?;
+            self.declared(project).await
+        })
+    }
+
+    fn history(&self, project: String) -> Response<'_, Vec<RevisionView>> {
+        Box::pin(async move {
+            self.local
+                .read(move |engine| views::history(engine, &project))
+                .await?
+        })
+    }
+
+    fn revision(&self, project: String, number: Option<u32>) -> Response<'_, ProjectChange> {
+        let change = move |engine: &Engine| {
+            let (number, revision) = views::revision(engine, &project, number)?;
+            let jobs = revision.services.iter().map(|(hash, _)| {
+                let mut spec = engine.declarations().definition(*hash)?.definition();
+                spec.forget_finished_steps();
+                Some(spec)
+            });
+            let late = || {
+                ApiError::new(
+                    codes::UNAVAILABLE,
+                    "this node has not received the whole revision yet",
+                )
+                .with_remedy("retry in a moment")
+            };
+            let jobs = jobs.collect::<Option<_>>().ok_or_else(late)?;
+            Ok(ProjectChange {
+                jobs,
+                prune: true,
+                source: revision.source,
+                restores: Some(number),
+                project,
+                ..ProjectChange::default()
+            })
+        };
+        Box::pin(async move { self.local.read(change).await? })
+    }
+
+    fn fetch_source(&self, source: Digest) -> Response<'_, ()> {
+        Box::pin(async move {
+            self.contents
+                .fetch_declared(source)
+                .await
+                .map_err(|error| ApiError::new(codes::GONE, error.to_string()))
+        })
+    }
+}
+
+impl Cluster {
+    async fn write(&self, change: Change) -> Result<(), ApiError> {
+        let written = self
+            .local
+            .handle
+            .step(|request| Step::Declare(request, change))
+            .await;
+        written.map(drop).map_err(|error| match error.code.as_str() {
+            codes::STORAGE => error.with_remedy("the change may still take effect; free disk space on this node, and repeat the command"),
+            _ => error,
+        })
+    }
+
+    async fn apply_change(&self, mut change: ProjectChange) -> Result<DeclaredProject, ApiError> {
+        let jobs = stream::iter(std::mem::take(&mut change.jobs).into_iter().enumerate()).map(
+            |(at, spec)| {
+                let (change, name) = (&change, spec.name.clone());
+                async move {
+                    self.prepare(spec, change)
+                        .await
+                        .map_err(|mut error| match change.restores {
+                            None => about_job(at, error),
+                            Some(_) => {
+                                error.message = format!("cannot restore {name}: {}", error.message);
+                                error.with_remedy(
+                                    "apply the earlier file; `starling source` prints it without secret values",
+                                )
+                            }
+                        })
+                }
+            },
+        );
+        let prepared: Vec<Prepared> = jobs.buffered(CONCURRENT_JOBS).try_collect().await?;
+        let ProjectChange {
+            project,
+            stop,
+            prune,
+            author,
+            source,
+            restores,
+            ..
+        } = change;
+        let apply = Apply {
+            project: project.clone(),
+            jobs: prepared.iter().map(|it| it.spec.clone()).collect(),
+            stopped: stop,
+            prunes: prune,
+            provenance: author.map(|author| Provenance {
+                author,
+                source,
+                restores,
+            }),
+        };
+        let specs = apply.jobs.clone();
+        self.write(Change::Apply(apply)).await?;
+        let with_files = prepared
+            .iter()
+            .filter(|it| !it.is_running && it.spec.contents().next().is_some());
+        let names: Vec<_> = with_files.map(|it| name_of(&it.spec)).collect();
+        let copies =
+            stream::iter(names).for_each_concurrent(CONCURRENT_JOBS, |name| self.copy_files(name));
+        // The owners continue to fetch after the timeout.
+        let _ = tokio::time::timeout(FILE_TRANSFER_TIMEOUT, copies).await;
+        let mut view = self
+            .local
+            .read(move |engine| view_after(engine, &project, &specs))
+            .await?;
+        for one in prepared.into_iter().filter(|it| !it.is_running) {
+            let (name, spec) = (one.spec.name.clone(), one.spec);
+            let more = self
+                .local
+                .read(move |engine| warn::of_declared(engine, &spec))
+                .await?;
+            view.warnings.extend(
+                one.warnings
+                    .into_iter()
+                    .chain(more)
+                    .map(|it| format!("job {name}: {it}")),
+            );
+        }
+        Ok(view)
+    }
+
+    async fn prepare(
+        &self,
+        mut spec: JobSpec,
+        change: &ProjectChange,
+    ) -> Result<Prepared, ApiError> {
+        let (mut is_running, mut warnings, mut holds) = (false, Vec::new(), Vec::new());
+        if change.keep_images.contains(&spec.name) {
+            (spec, is_running) = self.with_running_images(spec).await?;
+        }
+        if !is_running {
+            self.local.secrets.pin(&mut spec).await?;
+            if change.restores.is_none() {
+                warnings = self.resolve_image(&mut spec).await;
+            }
+            holds = self.contents.check_files(&spec).await?;
+        }
+        let checked = Box::new(spec.clone());
+        self.local
+            .handle
+            .step(|request| Step::Check(request, checked))
+            .await?;
+        Ok(Prepared {
+            spec,
+            is_running,
+            warnings,
+            _holds: holds,
+        })
+    }
+
+    /// Bases a definition on the declared or current one, if their tasks would differ at most in their images. Also
+    /// returns whether they do.
+    pub(crate) async fn with_running_images(
+        &self,
+        spec: JobSpec,
+    ) -> Result<(JobSpec, bool), ApiError> {
+        let name = name_of(&spec);
+        let known = move |engine: &Engine| {
+            let table = engine.declarations();
+            let service = table.service(&name)?;
+            Some([
+                table.goal(service).map(|it| it.spec),
+                service
+                    .current
+                    .as_ref()
+                    .and_then(|it| table.definition(it.spec))
+                    .cloned(),
+            ])
+        };
+        let Some(old) = self
+            .local
+            .read(known)
+            .await?
+            .into_iter()
+            .flatten()
+            .flatten()
+            .find(|it| has_same_tasks(it, &spec))
+        else {
+            return Ok((spec, false));
+        };
+        let mut based = JobSpec {
+            count: spec.count,
+            after: spec.after,
+            update: spec.update,
+            pipeline: spec.pipeline,
+            ..old.definition()
+        };
+        based.set_sizing(spec.sizing);
+        Ok((based, true))
+    }
+
+    /// Waits until a second node has the files of a service's new job.
+    async fn copy_files(&self, name: Name) {
+        loop {
+            let name = name.clone();
+            let job = move |engine: &Engine| {
+                let service = engine.declarations().service(&name)?;
+                let current = service
+                    .current
+                    .as_ref()
+                    .filter(|_| engine.declarations().progress(service) != Progress::Pending)?;
+                let is_local = current.actor == engine.gossip().me();
+                Some((
+                    current.next.unwrap_or(current.job),
+                    if is_local {
+                        Owner::Local
+                    } else {
+                        Owner::Remote(current.actor)
+                    },
+                ))
+            };
+            if let Ok(Some((job, owner))) = self.local.read(job).await {
+                return self.hand_over_files(job, &owner).await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Runs a command on a job's owner. A worker has no table, so this node then records the command.
+    pub(crate) async fn recording<T>(
+        &self,
+        job: JobId,
+        owner: &Owner,
+        edit: Edit,
+        command: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        let reply = command.await?;
+        let is_worker = matches!(owner, Owner::Remote(node) if !self.local.handle.roster().borrow().is_admin(node));
+        let name = move |engine: &Engine| {
+            let mut services = engine.declarations().services(None);
+            services
+                .find(|it| {
+                    it.current
+                        .as_ref()
+                        .is_some_and(|it| it.job == job || it.next == Some(job))
+                })
+                .map(|it| it.name.clone())
+        };
+        if is_worker && let Some(name) = self.local.read(name).await? {
+            self.write(Change::Edit(name, edit)).await?;
+        }
+        Ok(reply)
+    }
+
+    /// Whether the job's name is declared with another definition.
+    pub(crate) async fn declares_another(&self, spec: &JobSpec) -> Result<bool, ApiError> {
+        let name = name_of(spec);
+        let is_declared = self
+            .local
+            .read(move |engine| engine.declarations().service(&name).is_some())
+            .await?;
+        Ok(spec.is_declarable() && is_declared && !self.with_running_images(spec.clone()).await?.1)
+    }
+
+    /// The warning for a submitted job that replaces a running one of its name without a rolling update.
+    pub(crate) async fn namesake_warning(&self, spec: &JobSpec) -> Option<String> {
+        let name = (spec.is_declarable() && spec.replaces.is_none()).then(|| name_of(spec))?;
+        let running = move |engine: &Engine| {
+            let service = engine
+                .declarations()
+                .service(&name)
+                .filter(|it| engine.declarations().should_run(it))?;
+            Some(service.current.as_ref()?.job)
+        };
+        let job = self.local.read(running).await.ok()??;
+        Some(format!(
+            "job {job} has the same project and name, and is stopped; `starling apply` updates a service without downtime"
+        ))
+    }
+}

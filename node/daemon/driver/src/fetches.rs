@@ -1,0 +1,43 @@
+//! Runs the fetches that the engine wants before an update.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use starling_engine::{Engine, Step};
+use starling_transfer::Stage;
+use starling_wire::JobId;
+use tokio::task::{AbortHandle, JoinSet};
+
+#[derive(Default)]
+pub(crate) struct Fetches {
+    tasks: JoinSet<Step>,
+    running: BTreeMap<JobId, AbortHandle>,
+}
+
+impl Fetches {
+    /// Starts and cancels fetches.
+    pub(crate) fn follow(&mut self, engine: &Engine, stage: &Stage) {
+        for (_, task) in self
+            .running
+            .extract_if(.., |job, _| engine.fetches().all(|it| it.0 != *job))
+        {
+            task.abort();
+        }
+        for (job, spec) in engine.fetches() {
+            self.running.entry(job).or_insert_with(|| {
+                let fetch = stage.prefetch(job, Arc::clone(spec));
+                self.tasks
+                    .spawn(async move { Step::Fetched(job, fetch.await) })
+            });
+        }
+    }
+
+    /// The next result. `None` if no fetch is running.
+    pub(crate) async fn next(&mut self) -> Option<Step> {
+        loop {
+            if let Ok(step) = self.tasks.join_next().await? {
+                return Some(step);
+            }
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! API views of declarations and revisions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use starling_api::{
+    ApiError, DeclaredProject, DeclaredService, DeclaredState, RevisionView, clipped, codes,
+};
+use starling_engine::Engine;
+use starling_engine::declared::Progress;
+use starling_wire::declared::{Revision, Verdict};
+
+pub fn project(engine: &Engine, project: &str) -> DeclaredProject {
+    let (table, mut view) = (engine.declarations(), DeclaredProject::default());
+    view.declares = engine.declares();
+    view.services
+        .extend(table.services(Some(project)).map(|service| {
+            let (mut view, job) = (
+                DeclaredService::default(),
+                service.current.as_ref().map(|it| it.job),
+            );
+            let (state, job, reason) = match table.progress(service) {
+                Progress::Pending => (DeclaredState::Pending, job, None),
+                Progress::Updating(next) => (DeclaredState::Updating, Some(next), None),
+                Progress::Applied => (DeclaredState::Applied, job, None),
+                Progress::Failed(reason) => (DeclaredState::Failed, job, Some(reason)),
+                Progress::Stopped => (DeclaredState::Stopped, job, None),
+            };
+            view.name.clone_from(&service.name.1);
+            view.definition = format!(
+                "{:032x}",
+                service
+                    .definition
+                    .value
+                    .0
+                    .iter()
+                    .take(16)
+                    .fold(0, |all, byte| all << 8 | u128::from(*byte))
+            );
+            (view.state, view.job, view.reason) = (state, job.map(|it| it.to_string()), reason);
+            view
+        }));
+    view
+}
+
+/// A revision with its number, by default the latest.
+pub fn revision(
+    engine: &Engine,
+    project: &str,
+    number: Option<u32>,
+) -> Result<(u32, Arc<Revision>), ApiError> {
+    let (all, name): (Vec<_>, _) = (
+        engine.declarations().revisions(project).collect(),
+        clipped(project),
+    );
+    if let Some((number, revision)) = all
+        .iter()
+        .rfind(|it| number.is_none_or(|number| number == it.0))
+    {
+        return Ok((*number, Arc::clone(revision)));
+    }
+    let (text, remedy) = match number.filter(|_| !all.is_empty()) {
+        Some(number) => (
+            format!("project `{name}` has no revision {number}"),
+            "`starling history` lists the last ten",
+        ),
+        None => (
+            format!("project `{name}` has no revision"),
+            "`starling apply` records one, once all nodes run this version",
+        ),
+    };
+    Err(ApiError::new(codes::NOT_FOUND, text).with_remedy(remedy))
+}
+
+pub fn history(engine: &Engine, project: &str) -> Result<Vec<RevisionView>, ApiError> {
+    let (table, (latest, _)) = (engine.declarations(), revision(engine, project, None)?);
+    let is_busy = table.services(Some(project)).any(|it| {
+        matches!(
+            table.progress(it),
+            Progress::Pending | Progress::Updating(_)
+        )
+    });
+    let mut before = BTreeSet::new();
+    let views = table.revisions(project).map(|(number, revision)| {
+        let (mut view, services) = (RevisionView::default(), revision.services.iter().collect());
+        let changed = before
+            .symmetric_difference(&services)
+            .filter_map(|it: &&(_, _)| table.definition(it.0));
+        view.changed = Vec::from_iter(changed.map(|it| it.name.clone()).collect::<BTreeSet<_>>());
+        before = services;
+        (view.revision, view.at_ms, view.restores) =
+            (number, revision.stamp.at.as_millis(), revision.restores);
+        view.author.clone_from(&revision.author);
+        (view.result, view.reason) = match table.verdict(revision) {
+            Verdict::Applied => (DeclaredState::Applied, None),
+            Verdict::Failed(reason) => (DeclaredState::Failed, Some(reason)),
+            Verdict::Open if number == latest && is_busy => (DeclaredState::Updating, None),
+            Verdict::Open => (DeclaredState::Superseded, None),
+        };
+        view
+    });
+    Ok(views.collect())
+}

@@ -1,0 +1,100 @@
+//! The old and new values of a changed job.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use starling_api::{Difference, JobRequest};
+use starling_request::confidential::{HIDDEN, hide_values};
+use starling_request::{request_from_spec, spec_from_request};
+
+/// A request as the cluster reports it.
+pub(super) fn normalized(request: &JobRequest) -> Option<JobRequest> {
+    Some(request_from_spec(&spec_from_request(request.clone()).ok()?))
+}
+
+/// The differences within these fields, without confidential values.
+pub(super) fn differences(
+    old: &JobRequest,
+    new: &JobRequest,
+    fields: &[String],
+) -> Vec<Difference> {
+    let trees = [(old, false), (new, false), (old, true), (new, true)].map(|(job, hides)| {
+        let mut job = normalized(job);
+        job.iter_mut().filter(|_| hides).for_each(hide_values);
+        serde_json::to_value(job).unwrap_or_default()
+    });
+    let mut all = Vec::new();
+    for field in fields {
+        compare(
+            field.clone(),
+            trees.each_ref().map(|it| &it[field]),
+            &mut all,
+        );
+    }
+    all
+}
+
+/// `values` has the old and the new value, and then both as they may be shown.
+fn compare(key: String, values: [&Value; 4], all: &mut Vec<Difference>) {
+    let [old, new, ..] = values;
+    let both = || [old, new].into_iter();
+    if old == new {
+        return;
+    }
+    let names: BTreeSet<_> = both()
+        .filter_map(Value::as_object)
+        .flat_map(|it| it.keys())
+        .collect();
+    if !names.is_empty() && both().all(|it| it.is_object() || it.is_null()) {
+        return names
+            .into_iter()
+            .for_each(|name| compare(format!("{key}.{name}"), values.map(|it| &it[name]), all));
+    }
+    if both().any(|it| it[0].is_object()) {
+        let length = both()
+            .filter_map(Value::as_array)
+            .map(Vec::len)
+            .max()
+            .unwrap_or(0);
+        return (0..length)
+            .for_each(|at| compare(format!("{key}[{at}]"), values.map(|it| &it[at]), all));
+    }
+    let text = |value: &Value| match value {
+        Value::Null => "(none)".to_owned(),
+        _ if value == HIDDEN => HIDDEN.to_owned(),
+        _ => value.to_string(),
+    };
+    let mut difference = Difference::default();
+    (difference.key, difference.old, difference.new) = (key, text(values[2]), text(values[3]));
+    all.push(difference);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changed_variables_are_named_without_their_values() {
+        let (mut old, mut new) = (JobRequest::new(["a"]), JobRequest::new(["b"]));
+        old.env = [("KEY".into(), "1".into()), ("SAME".into(), "1".into())].into();
+        new.env = [
+            ("KEY".into(), "2".into()),
+            ("SAME".into(), "1".into()),
+            ("NEW".into(), "3".into()),
+        ]
+        .into();
+        let all = differences(&old, &new, &crate::plan::differences(&old, &new));
+        let lines: Vec<_> = all
+            .iter()
+            .map(|it| format!("{} {} {}", it.key, it.old, it.new))
+            .collect();
+        assert_eq!(
+            lines,
+            [
+                r#"command ["a"] ["b"]"#,
+                "env.KEY (hidden) (hidden)",
+                "env.NEW (none) (hidden)"
+            ]
+        );
+    }
+}

@@ -1,0 +1,256 @@
+//! Declared state: the services and schedules that users have asked for. This module has the table and the pure plan.
+//! `owner::reconciler` carries the plan out.
+
+mod goal;
+pub(crate) mod plan;
+mod rows;
+#[cfg(test)]
+mod tests;
+mod writes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use starling_wire::declared::{Entry, Name, Project, Revision, Service, Stamp};
+use starling_wire::{JobSpec, StaticHash, Time};
+
+use crate::effect::Save;
+use crate::saved;
+use crate::table::{Row, Table};
+pub use goal::{Goal, Progress};
+pub(crate) use rows::{BUCKETS, Key, definition_row, rank};
+pub(crate) use writes::Writer;
+pub use writes::{Apply, Change, Edit, Provenance};
+
+/// Number of revisions that are kept for each project.
+const MAX_REVISIONS: usize = 10;
+
+/// The project and name of a job.
+pub fn name_of(spec: &JobSpec) -> Name {
+    (spec.project.clone(), spec.name.clone())
+}
+
+/// The table of declarations. Only admins have rows.
+#[derive(Debug, Default)]
+pub struct Declarations {
+    table: Table<Entry>,
+    /// The checksum of each bucket. Empty before the first row.
+    sums: Vec<u64>,
+    /// Number of references to each definition.
+    references: BTreeMap<StaticHash, u32>,
+}
+
+impl Declarations {
+    pub fn service(&self, name: &Name) -> Option<&Arc<Service>> {
+        match self.table.get(&Key::Service(name.clone()))? {
+            Entry::Service(service) => Some(service),
+            _ => None,
+        }
+    }
+
+    pub fn definition(&self, hash: StaticHash) -> Option<&Arc<JobSpec>> {
+        match self.table.get(&Key::Definition(hash))? {
+            Entry::Definition(_, spec) => Some(spec),
+            _ => None,
+        }
+    }
+
+    fn project(&self, name: &str) -> Option<&Project> {
+        match self.table.get(&Key::Project(name.to_owned()))? {
+            Entry::Project(project) => Some(project),
+            _ => None,
+        }
+    }
+
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.table.values()
+    }
+
+    pub fn definitions(&self) -> impl Iterator<Item = &Arc<JobSpec>> {
+        self.references
+            .keys()
+            .filter_map(|hash| self.definition(*hash))
+    }
+
+    /// The services of one project, or of all.
+    pub fn services<'a>(
+        &'a self,
+        project: Option<&'a str>,
+    ) -> impl Iterator<Item = &'a Arc<Service>> {
+        let first = Key::Service((project.unwrap_or_default().to_owned(), String::new()));
+        self.table
+            .range(first..)
+            .map_while(move |(_, entry)| match entry {
+                Entry::Service(it) if project.is_none_or(|project| it.name.0 == project) => {
+                    Some(it)
+                }
+                _ => None,
+            })
+    }
+
+    /// A project's revisions with distinct numbers, oldest first.
+    pub fn revisions<'a>(
+        &'a self,
+        project: &'a str,
+    ) -> impl Iterator<Item = (u32, &'a Arc<Revision>)> {
+        let rows = self
+            .table
+            .range(Key::Revision(project.to_owned(), Stamp::default())..);
+        rows.scan(0_u32, move |number, (_, entry)| match entry {
+            Entry::Revision(it) if it.project == project => {
+                *number = it.number.max(number.saturating_add(1));
+                Some((*number, it))
+            }
+            _ => None,
+        })
+    }
+
+    /// The checksum of all rows.
+    pub fn sum(&self) -> u64 {
+        self.sums.iter().fold(0, |all, sum| all ^ sum)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.table.is_empty()
+    }
+
+    pub(crate) fn get(&self, key: &Key) -> Option<&Entry> {
+        self.table.get(key)
+    }
+
+    pub(crate) fn bucket_sums(&self) -> Vec<u64> {
+        self.sums.clone()
+    }
+
+    /// The rows of each bucket whose checksum differs from a peer's.
+    pub(crate) fn differing(&self, theirs: &[u64]) -> Vec<Vec<Entry>> {
+        let mut buckets = vec![Vec::new(); BUCKETS];
+        for entry in self.entries() {
+            let at = rows::bucket(entry);
+            if self.sums.get(at) != theirs.get(at) {
+                buckets[at].push(entry.clone());
+            }
+        }
+        buckets
+    }
+
+    /// The rows with these keys. Each definition follows the first row that refers to it, since a peer refuses it before.
+    pub(crate) fn rows(&self, mut keys: BTreeSet<Key>) -> Vec<Entry> {
+        let mut all = Vec::new();
+        while let Some(key) = keys.pop_first() {
+            let Some(entry) = self.get(&key) else {
+                continue;
+            };
+            let definitions = rows::references(entry)
+                .into_iter()
+                .map(Key::Definition)
+                .filter(|it| keys.remove(it));
+            all.push(entry.clone());
+            all.extend(definitions.filter_map(|key| self.get(&key).cloned()));
+        }
+        all
+    }
+
+    /// Merges rows, and returns the keys of those that have changed.
+    pub(crate) fn merge(
+        &mut self,
+        mut entries: Vec<Entry>,
+        saves: &mut Vec<Save>,
+    ) -> BTreeSet<Key> {
+        entries.sort_by_cached_key(Row::key);
+        let (mut changed, mut released) = (BTreeSet::new(), Vec::new());
+        for news in &entries {
+            let key = news.key();
+            let before = self.get(&key).cloned();
+            if (before.is_none() && self.is_dropped(news)) || !self.table.merge(news) {
+                continue;
+            }
+            released.extend(before.iter().flat_map(|it| self.count(it, -1)));
+            if let Some(after) = self.get(&key).cloned() {
+                self.count(&after, 1);
+                saves.push(saved::save_declaration(&key, Some(&after)));
+            }
+            changed.insert(key);
+            for key in self.displaced_by(news) {
+                released.extend(self.remove(&key, saves));
+            }
+        }
+        for hash in released {
+            if !self.references.contains_key(&hash) {
+                self.remove(&Key::Definition(hash), saves);
+            }
+        }
+        changed
+    }
+
+    /// Whether all nodes delete this row, given the others.
+    fn is_dropped(&self, entry: &Entry) -> bool {
+        match entry {
+            Entry::Project(_) => false,
+            Entry::Service(it) => self.is_purged(&it.name.0, last_command(it)),
+            Entry::Revision(it) => {
+                let later = self
+                    .revisions(&it.project)
+                    .filter(|(_, other)| other.stamp > it.stamp);
+                later.count() >= MAX_REVISIONS || self.is_purged(&it.project, it.stamp.at)
+            }
+            Entry::Definition(hash, _) => !self.references.contains_key(hash),
+        }
+    }
+
+    fn is_purged(&self, project: &str, at: Time) -> bool {
+        self.project(project).is_some_and(|it| at < it.purged)
+    }
+
+    fn displaced_by(&self, news: &Entry) -> Vec<Key> {
+        let project = match news {
+            Entry::Project(it) => &it.name,
+            Entry::Revision(it) => &it.project,
+            _ => return Vec::new(),
+        };
+        let services = self.services(Some(project)).cloned().map(Entry::Service);
+        let revisions = self
+            .revisions(project)
+            .map(|(_, it)| Entry::Revision(Arc::clone(it)));
+        services
+            .chain(revisions)
+            .filter(|it| self.is_dropped(it))
+            .map(|it| it.key())
+            .collect()
+    }
+
+    /// Deletes a row, and returns the definitions that it referred to.
+    fn remove(&mut self, key: &Key, saves: &mut Vec<Save>) -> Vec<StaticHash> {
+        let Some(entry) = self.get(key).cloned() else {
+            return Vec::new();
+        };
+        self.table.remove(key);
+        saves.push(saved::save_declaration(key, None));
+        self.count(&entry, -1)
+    }
+
+    /// Adds a row to the checksums and reference counts, or subtracts it. Returns the definitions that it refers to.
+    fn count(&mut self, entry: &Entry, change: i32) -> Vec<StaticHash> {
+        self.sums.resize(BUCKETS, 0);
+        self.sums[rows::bucket(entry)] ^= rows::checksum(entry);
+        let hashes = rows::references(entry);
+        for hash in &hashes {
+            let count = self.references.entry(*hash).or_default();
+            *count = count.saturating_add_signed(change);
+            if *count == 0 {
+                self.references.remove(hash);
+            }
+        }
+        hashes
+    }
+}
+
+/// The time of the last command that has written one of a service's registers.
+pub(crate) fn last_command(service: &Service) -> Time {
+    service
+        .definition
+        .stamp
+        .max(service.count.stamp)
+        .max(service.run.stamp)
+        .at
+}

@@ -1,0 +1,359 @@
+//! The rows that commands write.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use starling_wire::declared::{
+    Entry, Name, Project, Register, Revision, Service, Stamp, Verb, Verdict,
+};
+use starling_wire::{Digest, JobSpec, NodeId, SpecError, Time};
+
+use super::{Declarations, definition_row, last_command, name_of};
+use crate::table::Row;
+
+/// Maximum number of running services and schedules in a project. A revision must fit into one frame.
+const MAX_SERVICES: usize = 2_000;
+/// Number of projects that keep their definitions and revisions while they are down.
+const MAX_DOWN: usize = 256;
+
+/// A command that changes declarations. Any admin accepts it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    Apply(Apply),
+    /// Stops all services and schedules of a project, also those that this node has not seen.
+    Down(String),
+    /// Changes one declared service.
+    Edit(Name, Edit),
+}
+
+/// Services and schedules of one project that should run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Apply {
+    pub project: String,
+    pub jobs: Vec<JobSpec>,
+    /// The names that should not run.
+    pub stopped: Vec<String>,
+    /// Whether all names that are not in `jobs` should not run.
+    pub prunes: bool,
+    /// Without it, the change is not recorded as a revision.
+    pub provenance: Option<Provenance>,
+}
+
+/// The origin of a revision.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Provenance {
+    pub author: String,
+    pub source: Option<Digest>,
+    /// The revision that a rollback returns to. It supplies the counts.
+    pub restores: Option<u32>,
+}
+
+/// New values for some registers of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Edit {
+    pub verb: Verb,
+    pub definition: Option<Box<JobSpec>>,
+    pub count: Option<Option<u32>>,
+    pub run: Option<bool>,
+}
+
+impl Edit {
+    pub fn stop() -> Self {
+        Self {
+            verb: Verb::Stop,
+            run: Some(false),
+            ..Self::default()
+        }
+    }
+
+    pub fn scale(count: Option<u32>) -> Self {
+        Self {
+            verb: Verb::Scale,
+            count: Some(count),
+            ..Self::default()
+        }
+    }
+
+    pub fn define(verb: Verb, spec: &JobSpec) -> Self {
+        Self {
+            verb,
+            definition: Some(Box::new(spec.definition())),
+            ..Self::default()
+        }
+    }
+}
+
+/// Collects the rows of one command.
+pub(crate) struct Writer<'a> {
+    table: &'a Declarations,
+    pub(crate) stamp: Stamp,
+    pub(crate) rows: Vec<Entry>,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(table: &'a Declarations, project: &str, node: NodeId, date: Time) -> Self {
+        let at = date.max(table.last_stamp(project) + Duration::from_micros(1));
+        Self {
+            table,
+            stamp: Stamp {
+                at,
+                node: Some(node),
+            },
+            rows: Vec::new(),
+        }
+    }
+
+    fn register<T>(&self, before: &Register<T>, verb: Verb, value: T) -> Register<T> {
+        let replaces = if before.stamp.node == self.stamp.node {
+            before.replaces
+        } else {
+            before.stamp.at
+        };
+        Register {
+            stamp: self.stamp,
+            value,
+            verb,
+            replaces,
+        }
+    }
+
+    pub(crate) fn edit(&mut self, name: &Name, edit: Edit) -> Arc<Service> {
+        let mut service = self
+            .table
+            .service(name)
+            .map(|it| Service::clone(it))
+            .unwrap_or_default();
+        service.name.clone_from(name);
+        if let Some(spec) = edit.definition {
+            let (hash, row) = definition_row(spec.into());
+            service.definition = self.register(&service.definition, edit.verb, hash);
+            self.rows.push(row);
+        }
+        if let Some(count) = edit.count {
+            service.count = self.register(&service.count, edit.verb, count);
+        }
+        if let Some(run) = edit.run {
+            service.run = self.register(&self.table.switch(&service), edit.verb, run);
+        }
+        let service = Arc::new(service);
+        self.rows.push(Entry::Service(Arc::clone(&service)));
+        service
+    }
+
+    pub(crate) fn apply(&mut self, apply: Apply) -> Result<(), SpecError> {
+        let (table, project) = (self.table, &*apply.project);
+        table.check_space(3 * apply.jobs.len())?;
+        let restores = apply.provenance.as_ref().and_then(|it| it.restores);
+        let verb = restores.map_or(Verb::Apply, |_| Verb::Rollback);
+        let restored = table
+            .revisions(project)
+            .filter(|it| Some(it.0) == restores)
+            .flat_map(|it| &it.1.services);
+        let counts: BTreeMap<_, _> = restored
+            .filter_map(|it| Some((&table.definition(it.0)?.name, it.1)))
+            .collect();
+        let mut running = BTreeMap::new();
+        for spec in &apply.jobs {
+            let count = counts
+                .get(&spec.name)
+                .copied()
+                .unwrap_or_else(|| table.count_after_apply(spec));
+            let edit = Edit {
+                count: Some(count),
+                run: Some(true),
+                ..Edit::define(verb, spec)
+            };
+            running.insert(
+                &spec.name,
+                (self.edit(&name_of(spec), edit).definition.value, count),
+            );
+        }
+        for service in table.services(Some(project)) {
+            let name = &service.name.1;
+            if running.contains_key(name) {
+                continue;
+            }
+            if apply.prunes || apply.stopped.contains(name) {
+                self.edit(
+                    &service.name,
+                    Edit {
+                        verb,
+                        ..Edit::stop()
+                    },
+                );
+            } else if let Some(goal) = table.goal(service).filter(|it| it.runs) {
+                running.insert(name, (goal.hash, goal.count));
+            }
+        }
+        if running.len() > MAX_SERVICES {
+            let problem = format!(
+                "project {project} would have more than {MAX_SERVICES} services and schedules"
+            );
+            return Err(SpecError::new(
+                "project",
+                problem,
+                "move some to another project",
+            ));
+        }
+        let Some(Provenance {
+            author,
+            source,
+            restores,
+        }) = apply.provenance
+        else {
+            return Ok(());
+        };
+        let services: Vec<_> = running.into_values().collect();
+        let last = table.revisions(project).last();
+        // A script that applies the same file regularly must not displace the history.
+        if last.is_some_and(|(_, it)| {
+            (it.source, &it.services) == (source, &services) && it.verdict <= Verdict::Applied
+        }) {
+            return Ok(());
+        }
+        self.rows.push(Entry::Revision(Arc::new(Revision {
+            project: project.to_owned(),
+            stamp: self.stamp,
+            verdict: Verdict::Open,
+            number: last.map_or(1, |it| it.0.saturating_add(1)),
+            author,
+            source,
+            restores,
+            services,
+        })));
+        Ok(())
+    }
+
+    /// Records the results of the open revisions, before a command makes them unknowable.
+    pub(crate) fn close_revisions(&mut self, project: &str) {
+        for (_, revision) in self.table.revisions(project) {
+            let verdict = self.table.verdict(revision);
+            if verdict != revision.verdict {
+                self.rows.push(Entry::Revision(Arc::new(Revision {
+                    verdict,
+                    ..Revision::clone(revision)
+                })));
+            }
+        }
+    }
+
+    pub(crate) fn down(&mut self, name: String) -> Result<(), SpecError> {
+        let table = self.table;
+        if table.last_stamp(&name) == Time::ZERO {
+            table.check_space(1)?;
+        }
+        let down = Register {
+            stamp: self.stamp,
+            value: false,
+            verb: Verb::Down,
+            replaces: table.last_stamp(&name),
+        };
+        let projects = table.entries().map_while(|entry| match entry {
+            Entry::Project(project) => Some(project),
+            _ => None,
+        });
+        let is_down = |it: &&Project| {
+            it.purged < it.down.stamp.at && table.last_stamp(&it.name) == it.down.stamp.at
+        };
+        let others: Vec<_> = projects
+            .filter(|it| it.name != name)
+            .filter(is_down)
+            .collect();
+        if let Some(oldest) = others
+            .iter()
+            .min_by_key(|it| it.down)
+            .filter(|_| others.len() >= MAX_DOWN)
+        {
+            // Its `down` remains, and still outranks every deleted row.
+            self.rows.push(Entry::Project(Project {
+                purged: oldest.down.stamp.at,
+                ..Project::clone(oldest)
+            }));
+        }
+        self.rows.push(Entry::Project(Project {
+            name,
+            down,
+            purged: Time::ZERO,
+        }));
+        Ok(())
+    }
+}
+
+impl Declarations {
+    fn last_stamp(&self, project: &str) -> Time {
+        let services = self.services(Some(project)).map(|it| last_command(it));
+        let revisions = self.revisions(project).map(|it| it.1.stamp.at);
+        services
+            .chain(revisions)
+            .chain(self.project(project).map(|it| it.down.stamp.at))
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// A quarter of the table remains for owners, and for commands on the other side of a partition.
+    pub(crate) fn check_space(&self, rows: usize) -> Result<(), SpecError> {
+        if self.table.len() + rows <= Entry::CAPACITY / 4 * 3 {
+            return Ok(());
+        }
+        let remedy = "take unused projects down with `starling down`";
+        Err(SpecError::new(
+            "project",
+            "the cluster stores too many services and revisions",
+            remedy,
+        ))
+    }
+
+    /// A pinned count stays while its range does, or if it is inside the new range.
+    fn count_after_apply(&self, spec: &JobSpec) -> Option<u32> {
+        let Some(range) = spec.sizing.count else {
+            return Some(spec.count);
+        };
+        let goal = self
+            .goal(self.service(&name_of(spec))?)
+            .filter(|it| it.runs)?;
+        let before = goal.spec.sizing.count?;
+        goal.count
+            .filter(|count| *count > 0 && (before == range || range.limit(*count) == *count))
+    }
+
+    /// The commands of `me` that a row overrules without having known of them: the service, the lost command, and the
+    /// winning one with its stamp.
+    pub(crate) fn conflicts(
+        &self,
+        news: &Entry,
+        me: NodeId,
+    ) -> Vec<(Arc<Service>, Verb, Verb, Stamp)> {
+        fn overruled<T: PartialEq>(
+            own: &Register<T>,
+            new: &Register<T>,
+            me: NodeId,
+        ) -> Option<(Verb, Verb, Stamp)> {
+            let is_concurrent = own.stamp.node == Some(me)
+                && new.replaces < own.stamp.at
+                && new.stamp.node.is_some_and(|it| it != me);
+            (is_concurrent && new.stamp > own.stamp && new.value != own.value)
+                .then_some((own.verb, new.verb, new.stamp))
+        }
+        let found: Vec<_> = match news {
+            Entry::Project(new) => self
+                .services(Some(&new.name))
+                .map(|own| (own, overruled(&self.switch(own), &new.down, me)))
+                .collect(),
+            Entry::Service(new) => Vec::from_iter(self.service(&new.name).map(|own| {
+                let conflict = overruled(&self.switch(own), &new.run, me)
+                    .or_else(|| overruled(&own.definition, &new.definition, me))
+                    .or_else(|| overruled(&own.count, &new.count, me));
+                (own, conflict)
+            })),
+            _ => Vec::new(),
+        };
+        found
+            .into_iter()
+            .filter_map(|(own, it)| {
+                it.map(|(lost, won, stamp)| (Arc::clone(own), lost, won, stamp))
+            })
+            .collect()
+    }
+}

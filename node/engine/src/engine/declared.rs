@@ -1,0 +1,101 @@
+//! The engine's entry points for declarations and for fetches before updates.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use starling_wire::declared::DeclaredMessage;
+use starling_wire::{JobId, JobSpec, NodeId, Time};
+
+use super::Engine;
+use crate::context::context;
+use crate::declared::{Change, Declarations};
+use crate::effect::{CommandError, Effect, Effects, Reply};
+use crate::input::RequestId;
+use crate::owner::declares;
+use crate::versions::knows_v11;
+
+/// An input that the released [`Input`](crate::Input) cannot express.
+#[doc(hidden)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Step {
+    /// A user's command. It is answered by [`Effect::Reply`].
+    Declare(RequestId, Change),
+    /// Asks whether a definition would be accepted. It is answered in the same way.
+    Check(RequestId, Box<JobSpec>),
+    /// The end of one of [`Engine::fetches`].
+    Fetched(JobId, Result<(), String>),
+}
+
+#[doc(hidden)]
+impl Engine {
+    /// Like [`Engine::handle`].
+    pub fn step(&mut self, now: Time, step: Step, fx: &mut Effects) {
+        let (owner, host, mut ctx) = self.split(now, fx);
+        let reply = match step {
+            Step::Declare(request, _) if host.is_leaving() => {
+                Some((request, Err(CommandError::Leaving)))
+            }
+            Step::Declare(request, change) => owner
+                .declare(request, change, &mut ctx)
+                .err()
+                .map(|it| (request, Err(it))),
+            Step::Check(request, spec) => Some((
+                request,
+                owner.check_definition(&spec, &ctx).map(|_| Reply::Done),
+            )),
+            Step::Fetched(job, result) => {
+                host.end_fetch(job, result, &mut ctx);
+                None
+            }
+        };
+        fx.now
+            .extend(reply.map(|(request, reply)| Effect::Reply { request, reply }));
+        self.drain_loopback(now, fx);
+    }
+
+    pub const fn declarations(&self) -> &Declarations {
+        self.owner.declarations()
+    }
+
+    /// Whether this node accepts [`Change::Apply`]: it is an admin, and knows of no member before protocol 11.
+    pub fn declares(&self) -> bool {
+        declares(&self.gossip)
+    }
+
+    /// The jobs whose images, files and secrets the driver should be fetching. There are none unless the node has the
+    /// label of `Capability::PREFETCH`.
+    pub fn fetches(&self) -> impl Iterator<Item = (JobId, &Arc<JobSpec>)> {
+        self.host.running_fetches()
+    }
+
+    pub(super) fn declared_message(
+        &mut self,
+        from: NodeId,
+        message: DeclaredMessage,
+        now: Time,
+        fx: &mut Effects,
+    ) {
+        let (owner, host, mut ctx) = self.split(now, fx);
+        match message {
+            DeclaredMessage::Fetch(job, spec) => host.on_fetch(from, job, spec, &mut ctx),
+            DeclaredMessage::Directions(obsolete, owned) => {
+                owner.stop_obsolete(&obsolete, &mut ctx);
+                host.on_directions(&obsolete, owned, &mut ctx);
+            }
+            message => owner.declared_message(from, message, &mut ctx),
+        }
+    }
+
+    /// Asks about orphans once per audit interval. Gossip causes enough ticks, so this needs no deadline.
+    pub(super) fn check_orphans(&mut self, now: Time, fx: &mut Effects) {
+        if now < self.next_orphan_check || !knows_v11(self.gossip.my_fixed()) {
+            return;
+        }
+        self.next_orphan_check = now + self.config.audit;
+        self.host.expire_fetches(now);
+        let mut ctx = context!(self, now, fx, &self.volumes);
+        self.owner.report_orphans(self.host.orphans(&ctx), &mut ctx);
+        self.touched |= !self.local.is_empty() || !self.unlinked.is_empty();
+    }
+}

@@ -1,0 +1,44 @@
+//! The daemon's side of the routes for declarations.
+
+use futures::future::BoxFuture;
+use starling_api::{ApiError, DeclaredProject, RevisionView};
+use starling_spec::JobSpec;
+use starling_types::Digest;
+
+pub type Response<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
+
+/// A checked [`starling_api::Declaration`].
+#[derive(Debug, Default)]
+pub struct ProjectChange {
+    pub project: String,
+    pub jobs: Vec<JobSpec>,
+    pub keep_images: Vec<String>,
+    pub stop: Vec<String>,
+    pub prune: bool,
+    /// With an author, the change is recorded as a revision.
+    pub author: Option<String>,
+    pub source: Option<Digest>,
+    /// The revision from which the jobs are. They have their images already.
+    pub restores: Option<u32>,
+}
+
+pub trait Projects: Send + Sync {
+    fn declared(&self, project: String) -> Response<'_, DeclaredProject>;
+    fn declare(&self, change: ProjectChange) -> Response<'_, DeclaredProject>;
+    fn stop_project(&self, project: String) -> Response<'_, DeclaredProject>;
+    fn history(&self, project: String) -> Response<'_, Vec<RevisionView>>;
+    /// The change that returns to a revision, without an author.
+    fn revision(&self, project: String, number: Option<u32>) -> Response<'_, ProjectChange>;
+    /// Brings the files of a revision into this node's store.
+    fn fetch_source(&self, source: Digest) -> Response<'_, ()>;
+}
+
+/// Adds the position of a job in a declaration to an error's field: `jobs[2]` or `jobs[2].cpu`.
+pub fn about_job(at: usize, error: ApiError) -> ApiError {
+    let field = error
+        .field
+        .as_ref()
+        .map(|it| format!(".{it}"))
+        .unwrap_or_default();
+    error.with_field(&format!("jobs[{at}]{field}"))
+}

@@ -1,0 +1,190 @@
+//! The declared services and schedules of a project, and its revisions.
+
+use axum::Json;
+use axum::extract::State;
+use starling_api::{
+    Answer, ApiError, Declaration, DeclaredProject, RevisionRef, RevisionView, SourceFile, codes,
+};
+use starling_content::pack_bytes;
+use starling_request::spec_from_request;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::content::blocking;
+use crate::access::{Caller, check_job};
+use crate::backend::projects::{ProjectChange, Projects, about_job};
+use crate::extract::{Body, MAX_DECLARATION, Params, Segment};
+use crate::reply::Reply;
+use crate::state::App;
+
+pub(crate) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new()
+        .routes(routes!(show, declare))
+        .routes(routes!(stop))
+        .routes(routes!(history))
+        .routes(routes!(source))
+        .routes(routes!(roll_back))
+}
+
+/// The backend, if the project's name is valid.
+fn projects<'a>(app: &'a App, name: &str) -> Result<&'a dyn Projects, ApiError> {
+    starling_request::check_project_name(name)?;
+    app.backend
+        .declarations()
+        .ok_or_else(|| ApiError::new(codes::NOT_FOUND, "this server stores no declarations"))
+}
+
+/// List the declared services and schedules of a project
+#[utoipa::path(
+    get, path = "/v1/projects/{name}/declared", operation_id = "show_declared", tag = "jobs",
+    params(("name" = String, Path, description = "Project name")),
+    responses(
+        (status = 200, body = DeclaredProject, description = "The state of each service and schedule"),
+    )
+)]
+async fn show(State(app): State<App>, Segment(project): Segment) -> Reply<Json<DeclaredProject>> {
+    Ok(Json(projects(&app, &project)?.declared(project).await?))
+}
+
+/// Declare services and schedules
+///
+/// Returns when the declaration is stored. The cluster then creates, updates and scales the jobs. If one job is refused,
+/// nothing is declared, and the error's `field` starts with `jobs[INDEX]`.
+#[utoipa::path(
+    post, path = "/v1/projects/{name}/declared", operation_id = "declare", tag = "jobs",
+    params(("name" = String, Path, description = "Project name")),
+    request_body = Declaration,
+    responses(
+        (status = 200, body = DeclaredProject, description = "The state of each service and schedule"),
+        (status = 413, body = ApiError, description = "Larger than 16 MiB"),
+        (status = 422, body = ApiError, description = "A job is invalid or can never run, or a member runs an older version"),
+    )
+)]
+async fn declare(
+    State(app): State<App>,
+    caller: Caller,
+    Segment(project): Segment,
+    Body(request): Body<Declaration, MAX_DECLARATION>,
+) -> Reply<Json<DeclaredProject>> {
+    let backend = projects(&app, &project)?;
+    let mut change = ProjectChange {
+        project,
+        keep_images: request.keep_images,
+        stop: request.stop,
+        prune: request.prune,
+        ..ProjectChange::default()
+    };
+    for (at, job) in request.jobs.into_iter().enumerate() {
+        let spec = spec_from_request(job).map_err(|error| about_job(at, error))?;
+        check_job(&app, &caller, &spec)
+            .await
+            .map_err(|error| about_job(at, error))?;
+        change.jobs.push(spec);
+    }
+    change.author = request.source.as_ref().map(|_| caller.name().to_owned());
+    if let Some(files) = request.source.filter(|it| !it.is_empty()) {
+        let bytes =
+            serde_json::to_vec(&files).map_err(|error| ApiError::internal(error.to_string()))?;
+        let stored = blocking(app.backend.store(), move |store| {
+            let packed = pack_bytes(bytes);
+            packed.keep_in(&store)?;
+            Ok(packed.name())
+        });
+        // A full content store must not prevent the change that frees it.
+        change.source = stored.await.ok();
+    }
+    Ok(Json(backend.declare(change).await?))
+}
+
+/// Declare that no service or schedule of a project should run
+///
+/// Includes those that this node has not seen. Unlike `down`, it neither waits nor stops other jobs.
+#[utoipa::path(
+    post, path = "/v1/projects/{name}/stop", operation_id = "stop_project", tag = "jobs",
+    params(("name" = String, Path, description = "Project name")),
+    responses(
+        (status = 200, body = DeclaredProject, description = "The state of each service and schedule"),
+    )
+)]
+async fn stop(State(app): State<App>, Segment(project): Segment) -> Reply<Json<DeclaredProject>> {
+    Ok(Json(projects(&app, &project)?.stop_project(project).await?))
+}
+
+/// List the last ten revisions of a project, oldest first
+#[utoipa::path(
+    get, path = "/v1/projects/{name}/history", operation_id = "project_history", tag = "jobs",
+    params(("name" = String, Path, description = "Project name")),
+    responses(
+        (status = 200, body = Answer<RevisionView>, description = "The revisions"),
+        (status = 404, body = ApiError, description = "The project has no revision"),
+    )
+)]
+async fn history(
+    State(app): State<App>,
+    Segment(project): Segment,
+) -> Reply<Json<Answer<RevisionView>>> {
+    Ok(Json(Answer::complete(
+        projects(&app, &project)?.history(project).await?,
+    )))
+}
+
+/// Get the files of a revision
+#[utoipa::path(
+    get, path = "/v1/projects/{name}/source", operation_id = "project_source", tag = "jobs",
+    params(("name" = String, Path, description = "Project name"), ("revision" = Option<u32>, Query, description = "Default: the latest")),
+    responses(
+        (status = 200, body = Answer<SourceFile>, description = "The files, without secret values"),
+        (status = 404, body = ApiError, description = "No such revision"),
+        (status = 410, body = ApiError, description = "No reachable node has the files"),
+    )
+)]
+async fn source(
+    State(app): State<App>,
+    Segment(project): Segment,
+    Params(which): Params<RevisionRef>,
+) -> Reply<Json<Answer<SourceFile>>> {
+    let backend = projects(&app, &project)?;
+    let name = backend.revision(project, which.revision).await?.source;
+    let name = name
+        .ok_or_else(|| ApiError::new(codes::GONE, "the files of this revision were not stored"))?;
+    let _hold = app.backend.store().hold(name);
+    backend.fetch_source(name).await?;
+    let bytes = blocking(app.backend.store(), move |store| {
+        let mut bytes = Vec::new();
+        for chunk in store.list(name).iter().flat_map(|list| &list.chunks) {
+            bytes.extend(store.get(chunk.hash)?);
+        }
+        Ok(bytes)
+    });
+    let files = serde_json::from_slice(&bytes.await?)
+        .map_err(|error| ApiError::internal(error.to_string()))?;
+    Ok(Json(Answer::complete(files)))
+}
+
+/// Return a project to a revision
+///
+/// Declares the revision's services and schedules with their images and counts, and stops the project's other ones.
+#[utoipa::path(
+    post, path = "/v1/projects/{name}/rollback", operation_id = "roll_back_project", tag = "jobs",
+    params(("name" = String, Path, description = "Project name")),
+    request_body = RevisionRef,
+    responses(
+        (status = 200, body = DeclaredProject, description = "The state of each service and schedule"),
+        (status = 404, body = ApiError, description = "No such revision"),
+        (status = 422, body = ApiError, description = "A file or secret of the revision is gone"),
+    )
+)]
+async fn roll_back(
+    State(app): State<App>,
+    caller: Caller,
+    Segment(project): Segment,
+    Body(which): Body<RevisionRef>,
+) -> Reply<Json<DeclaredProject>> {
+    let backend = projects(&app, &project)?;
+    let mut change = backend.revision(project, which.revision).await?;
+    for spec in &change.jobs {
+        check_job(&app, &caller, spec).await?;
+    }
+    change.author = Some(caller.name().to_owned());
+    Ok(Json(backend.declare(change).await?))
+}
