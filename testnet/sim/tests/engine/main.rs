@@ -7,6 +7,7 @@ mod batch;
 mod bounds;
 mod chaos;
 mod common;
+mod declared;
 mod edges;
 mod estimates;
 mod failing;
