@@ -19,6 +19,7 @@ mod containers;
 mod crash;
 mod damaged;
 mod databases;
+mod declared;
 mod demo;
 mod deploy;
 mod devices;

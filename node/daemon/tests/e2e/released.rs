@@ -2,11 +2,13 @@
 //! skipped unless `STARLING_RELEASED` lists their paths, oldest first and separated by colons.
 
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
-use starling_api::{JobRequest, RestartPolicy, TaskState, TaskView};
+use starling_api::{DeclaredState, JobRequest, RestartPolicy, TaskState, TaskView};
 use starling_testing::skipped;
 
-use crate::world::{EXE, SOON, World, lives, temp_dir, until, until_true};
+use crate::declared::{self, processes_are};
+use crate::world::{EXE, SOON, World, finish, lives, start, temp_dir, until, until_true};
 
 fn released() -> Vec<PathBuf> {
     let Some(paths) = std::env::var_os("STARLING_RELEASED") else {
@@ -277,5 +279,83 @@ async fn upgrade_with_classes(old: &Path) {
         }
     })
     .await;
+    world.end().await;
+}
+
+#[tokio::test]
+#[ignore = "needs builds of the released versions"]
+async fn a_project_is_adopted_during_an_update_and_obeys_the_old_client() {
+    let Some(old) = released().pop() else { return };
+    let mut world = World::start(temp_dir(), &old, 3, &[]).await;
+    let old_cli = async |world: &World, args: &[&str]| {
+        let mut command = tokio::process::Command::new(&old);
+        command
+            .args(args)
+            .env("STARLING_DATA_DIR", &world.member(1).dir);
+        finish(start(command.stdout(Stdio::piped()).stderr(Stdio::piped())))
+            .await
+            .ok()
+    };
+    let file = |world: &World, version: u32| {
+        // A daemon may take long to restart on a busy machine.
+        let patient = "replace_after = '5m'";
+        let ready = format!(
+            "{patient}\nready = {{ command = ['test', '-e', '{}/go{version}'], timeout = '30s' }}",
+            world.root().display()
+        );
+        let backup = "[[job]]\nproject = 'home'\nname = 'backup'\nschedule = '0 3 29 2 *'\ncommand = ['true']";
+        let db = declared::service(world, "db", 1, &format!("{patient}\nvolumes = ['data']"));
+        declared::write(
+            world,
+            &(db + &declared::service(world, "web", version, &ready) + backup),
+        )
+    };
+    let release = |world: &World, version: u32| {
+        std::fs::write(world.root().join(format!("go{version}")), "").unwrap()
+    };
+    release(&world, 1);
+    old_cli(&world, &["apply", "-f", &file(&world, 1)]).await;
+    processes_are(&world, &["db-1", "web-1"]).await;
+    old_cli(&world, &["apply", "--detach", "-f", &file(&world, 2)]).await;
+    processes_are(&world, &["db-1", "web-1", "web-2"]).await;
+
+    world.fleet.set_program(Path::new(EXE));
+    for at in 0..3 {
+        world.has_address_book(at).await;
+        world.keep_address(at).await;
+        world.fleet.hang_up(at).await.unwrap();
+        world.boot(at).await;
+        world.formed(3).await;
+    }
+    until("the jobs are adopted", SOON, async || {
+        let all = world.client(2).declared("home").await.unwrap().services;
+        let expected = [
+            DeclaredState::Applied,
+            DeclaredState::Applied,
+            DeclaredState::Updating,
+        ];
+        all.iter()
+            .map(|it| it.state)
+            .eq(expected)
+            .then_some(())
+            .ok_or_else(|| format!("{all:?}"))
+    })
+    .await;
+    release(&world, 2);
+    world.cli(2, &["apply", "-f", &file(&world, 2)]).await.ok();
+    assert_eq!(processes_are(&world, &["db-1", "web-2"]).await, 3);
+    assert_eq!(world.client(0).jobs().await.unwrap().items.len(), 4);
+
+    release(&world, 3);
+    old_cli(&world, &["apply", "-f", &file(&world, 3)]).await;
+    old_cli(&world, &["scale", "web", "2"]).await;
+    old_cli(&world, &["stop", "db"]).await;
+    assert_eq!(processes_are(&world, &["web-3", "web-3"]).await, 5);
+    assert_eq!(
+        world.client(0).declared("home").await.unwrap().services[1].state,
+        DeclaredState::Stopped
+    );
+    old_cli(&world, &["down", "home"]).await;
+    processes_are(&world, &[]).await;
     world.end().await;
 }

@@ -1,0 +1,155 @@
+//! Revisions of a project, and commands that race or lose their client.
+
+use std::path::Path;
+
+use crate::world::{SOON, World, finish, lives, until};
+
+/// A service whose tasks append `NAME-VERSION PID` to the file `starts`.
+pub(crate) fn service(world: &World, name: &str, version: u32, more: &str) -> String {
+    let script = format!(
+        "echo {name}-{version} $$ >>{}/starts; exec sleep 1000",
+        world.root().display()
+    );
+    format!(
+        "[[job]]\nproject = 'home'\nname = '{name}'\ncpu = 0.01\nrestart = 'always'\nupdate = {{ watch = '100ms' }}\ncommand = ['sh', '-c', '{script}']\n{more}\n"
+    )
+}
+
+pub(crate) fn write(world: &World, text: &str) -> String {
+    let path = world.root().join("home.toml");
+    std::fs::write(&path, text).unwrap();
+    path.display().to_string()
+}
+
+fn starts(root: &Path) -> Vec<(String, u32)> {
+    let text = std::fs::read_to_string(root.join("starts")).unwrap_or_default();
+    text.lines()
+        .filter_map(|it| it.split_once(' '))
+        .map(|(name, pid)| (name.to_owned(), pid.parse().unwrap()))
+        .collect()
+}
+
+/// Waits until exactly these processes run. Returns the number of starts so far.
+pub(crate) async fn processes_are(world: &World, expected: &[&str]) -> usize {
+    until("the processes run", SOON, async || {
+        let all = starts(world.root());
+        let mut names: Vec<_> = all
+            .iter()
+            .filter(|it| lives(it.1))
+            .map(|it| &*it.0)
+            .collect();
+        names.sort_unstable();
+        (names == expected)
+            .then_some(all.len())
+            .ok_or_else(|| format!("{names:?}"))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_project_has_a_history_and_returns_to_a_revision() {
+    let world = World::of(2).await;
+    let first = service(&world, "web", 1, "env = { KEY = 'hunter1' }");
+    let file = write(&world, &first);
+    for _ in 0..2 {
+        world.cli(0, &["apply", "-f", &file]).await.ok();
+    }
+    write(
+        &world,
+        &(service(&world, "web", 2, "count = 2\nenv = { KEY = 'hunter2' }")
+            + &service(&world, "db", 1, "")),
+    );
+    let plan = world.cli(1, &["plan", "-f", &file]).await.out;
+    assert!(
+        plan.contains("count: 1 -> 2")
+            && plan.contains("env.KEY: (hidden) -> (hidden)")
+            && !plan.contains("hunter"),
+        "{plan}"
+    );
+    world.cli(1, &["apply", "--detach", "-f", &file]).await.ok();
+    processes_are(&world, &["db-1", "web-2", "web-2"]).await;
+    world.cli(1, &["apply", "-f", &file]).await.ok();
+
+    write(
+        &world,
+        &(service(&world, "web", 3, "") + &service(&world, "db", 1, "constraints = ['name=none']")),
+    );
+    assert!(
+        world
+            .cli(1, &["apply", "-f", &file])
+            .await
+            .fails(1)
+            .contains("job db was rejected")
+    );
+    assert_eq!(world.cli(1, &["source", "home", "1"]).await.ok(), first);
+    assert!(
+        world
+            .cli(0, &["rollback", "home", "9"])
+            .await
+            .fails(1)
+            .contains("no revision 9")
+    );
+    world.cli(0, &["rollback", "home", "1"]).await.ok();
+    assert_eq!(processes_are(&world, &["web-1"]).await, 5);
+    let history = world.cli(0, &["history", "home", "--json"]).await.json();
+    let rows = history["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| format!("{} {} {}", it["revision"], it["result"], it["restores"]));
+    assert_eq!(
+        rows.collect::<Vec<_>>(),
+        [
+            r#"1 "applied" null"#,
+            r#"2 "applied" null"#,
+            r#"3 "applied" 1"#
+        ]
+    );
+    assert!(
+        history["items"][0]["author"]
+            .as_str()
+            .unwrap()
+            .starts_with("unix:")
+    );
+    world.cli(1, &["down", "home"]).await.ok();
+    processes_are(&world, &[]).await;
+    world.end().await;
+}
+
+#[tokio::test]
+async fn simultaneous_applies_leave_one_job_of_each_name() {
+    let world = World::of(2).await;
+    let file = write(
+        &world,
+        &["a", "b", "c"]
+            .map(|name| service(&world, name, 1, ""))
+            .concat(),
+    );
+    for client in [0, 1].map(|at| world.spawn(at, &["apply", "-f", &file])) {
+        finish(client).await.ok();
+    }
+    processes_are(&world, &["a-1", "b-1", "c-1"]).await;
+    world.cli(1, &["down", "home"]).await.ok();
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_second_service_without_a_project_is_refused_in_the_same_volume() {
+    let world = World::of(1).await;
+    let single = |version, more| {
+        service(&world, "blog", version, more).replace("[[job]]\nproject = 'home'\n", "")
+    };
+    let apply = async |text: String| world.cli(0, &["apply", "-f", &write(&world, &text)]).await;
+    apply(single(1, "volumes = ['posts']")).await.ok();
+    let error = apply(single(2, "volumes = ['posts']")).await.fails(1);
+    assert!(
+        error.contains("volume posts") && error.contains(r#"add `project = ""`"#),
+        "{error}"
+    );
+    apply(single(2, "volumes = ['posts']\nproject = ''"))
+        .await
+        .ok();
+    assert!(apply(single(3, "")).await.err.contains("already running"));
+    processes_are(&world, &["blog-2", "blog-3"]).await;
+    world.end().await;
+}
