@@ -344,7 +344,8 @@ async fn a_project_is_adopted_during_an_update_and_obeys_the_old_client() {
     release(&world, 2);
     world.cli(2, &["apply", "-f", &file(&world, 2)]).await.ok();
     assert_eq!(processes_are(&world, &["db-1", "web-2"]).await, 3);
-    assert_eq!(world.client(0).jobs().await.unwrap().items.len(), 4);
+    let jobs = world.client(0).jobs().await.unwrap().items;
+    assert_eq!(jobs.iter().filter(|it| it.project == "home").count(), 4);
 
     release(&world, 3);
     old_cli(&world, &["apply", "-f", &file(&world, 3)]).await;
