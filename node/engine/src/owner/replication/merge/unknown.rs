@@ -32,8 +32,8 @@ impl Owner {
         let answer = self.take_new(from, actor, copy, ctx);
         if let Some(job) = self.jobs.get_mut(&id) {
             self.replication.forget_moved(id);
-            let has_announced = moved.teller == Some(ctx.me) && moved.generation == job.generation;
-            if has_announced && job.state.is_over() {
+            // The sender may have missed the end.
+            if moved.teller == Some(ctx.me) && moved.generation == job.generation {
                 job.completion.announce(ctx.me);
                 ctx.fx.saves.push(saved::save_job(job));
             }
