@@ -11,8 +11,9 @@ use std::collections::btree_map::Values;
 use std::time::Duration;
 
 use starling_gossip::Gossip;
+use starling_wire::job::Partition;
 use starling_wire::volumes::MAX_HOMES;
-use starling_wire::{JobId, NodeId, TaskId, Time, VolumeCopy, VolumeHome};
+use starling_wire::{JobId, JobSpec, NodeId, TaskId, Time, VolumeCopy, VolumeHome};
 
 use super::Volumes;
 use super::data::LocalVolume;
@@ -76,12 +77,24 @@ impl Manager<'_> {
         self.volumes.restore(homes);
         self.volumes.copies.restore(copies);
         self.adopt_unrecorded_volumes();
-        let hosted: Vec<JobId> = self.host.hosted().map(|job| job.job).collect();
-        for job in hosted {
+        // These tasks kept running or exited while the daemon was down.
+        let survivors = self.host.specs_of_surviving_tasks();
+        // A task that only waited for its lease has created nothing.
+        let may_have_started = |spec: &JobSpec| {
+            spec.partition == Partition::Keep
+                || survivors.iter().any(|it| **it == *spec)
+                || spec
+                    .kept_volumes()
+                    .any(|it| self.volumes.local.all.contains_key(it))
+        };
+        let hosted = self
+            .host
+            .hosted()
+            .filter(|job| job.spec.is_some_and(|it| may_have_started(it)));
+        for job in hosted.map(|job| job.job).collect::<Vec<_>>() {
             self.settle_volumes(job, false);
         }
-        // These tasks kept running or exited while the daemon was down.
-        for spec in self.host.specs_of_surviving_tasks() {
+        for spec in survivors {
             self.begin_volume_use(&spec);
         }
         if !self.volumes.copies.is_empty() || !self.volumes.local.all.is_empty() {
