@@ -255,6 +255,9 @@ impl Engine {
         }
         self.host.scouts_mut().on_link_up(&peer, now);
         self.comparisons.new_peers.insert(peer);
+        if self.gossip.sees_all() && self.gossip.state(&peer) == Some(MemberState::Alive) {
+            self.split(now, fx).0.on_reconnected(peer);
+        }
         self.with_gossip(now, fx, |g, out| g.link_up(now, peer, out));
     }
 

@@ -125,6 +125,17 @@ impl Owner {
         }
     }
 
+    /// An acting owner that reconnects may have been restored from a backup, and no longer list this node.
+    pub(crate) fn on_reconnected(&mut self, node: NodeId) {
+        for job in self
+            .jobs
+            .values()
+            .filter(|job| job.actor == node && has_open_result(job))
+        {
+            self.replication.send_state(node, job.id, None);
+        }
+    }
+
     /// Announces jobs to recent arrivals, which may host tasks of other owners that are all gone. The delay lets live
     /// owners merge first, and lets hosts detect the dead ones.
     fn seek_hosts(&mut self, ctx: &mut Ctx<'_>) {
