@@ -27,7 +27,7 @@ use moves::Moves;
 use prerequisites::Prerequisites;
 use rebalance::Rebalancing;
 use runs::RunLookups;
-pub(super) use schedule::cluster_date;
+pub(super) use schedule::{cluster_date, planned_before_loss};
 pub(super) use submit::{check_feasible, normalize};
 use updates::Updates;
 

@@ -409,6 +409,73 @@ fn an_at_most_once_schedule_that_changes_in_a_partition_runs_once() {
 }
 
 #[test]
+fn an_at_most_once_run_is_not_repeated_after_its_record_has_expired() {
+    let (mut world, nodes) = cluster(18, 3);
+    let file = |version| {
+        [JobSpec {
+            partition: Partition::Stop,
+            ..every_minute(version)
+        }]
+    };
+    apply(&mut world, nodes[0], &file("1"));
+    world.cut(&nodes[..1], &nodes[1..]);
+    world.run_for(15 * SECOND);
+    apply(&mut world, nodes[0], &file("2"));
+    world.run_for(Options::new(3).config.retention + 220 * SECOND);
+    world.heal();
+    world.run_for(60 * SECOND);
+    assert_eq!(
+        world.starts.values().flatten().count() as u64,
+        world.now().as_millis() / 60_000
+    );
+}
+
+#[test]
+fn triggers_of_two_versions_in_one_second_are_separate_runs() {
+    let (mut world, nodes) = cluster(19, 1);
+    for version in ["1", "2"] {
+        let jobs = vec![JobSpec {
+            partition: Partition::Stop,
+            ..every_minute(version)
+        }];
+        world.declare(
+            nodes[0],
+            Change::Apply(Apply {
+                project: "home".into(),
+                jobs,
+                ..Apply::default()
+            }),
+        );
+        world.run_for(SECOND / 10);
+        let job = state(&world, nodes[0]).0.job;
+        ask(&mut world, nodes[0], Command::Trigger(job)).unwrap();
+        world.run_for(SECOND / 2);
+    }
+    assert_eq!(world.starts.len(), 2);
+}
+
+#[test]
+fn a_rebuilt_schedule_starts_or_reports_each_run() {
+    for delay in [50, 55, 59] {
+        let (mut world, nodes) = cluster(20, 4);
+        apply(&mut world, nodes[0], &[every_minute("1")]);
+        assert!(world.run_until(70 * SECOND, |world| !world.starts.is_empty()));
+        world.run_for(delay * SECOND);
+        state(&world, nodes[0])
+            .0
+            .owners
+            .iter()
+            .for_each(|it| world.lose(*it));
+        world.run_for((118 - delay) * SECOND);
+        let missed = world
+            .events
+            .iter()
+            .filter(|it| it.2.kind == EventKind::RunMissed);
+        assert_eq!(world.starts.len() + missed.count(), 2, "{delay}");
+    }
+}
+
+#[test]
 fn a_restart_does_not_undo_an_update_that_its_node_has_missed() {
     let (mut world, nodes) = cluster(17, 3);
     apply(&mut world, nodes[0], &[web("1")]);

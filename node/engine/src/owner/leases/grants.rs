@@ -22,6 +22,7 @@ use crate::invariant::violated;
 use crate::job::{Job, JobState, QueueKey, TaskState};
 use crate::lease::Answer;
 use crate::owner::replication::owner_set::can_own;
+use crate::owner::workloads::cluster_date;
 use crate::owner::{Owner, zones};
 use crate::proofs::facts::name_of;
 use crate::saved::{self, GrantRow};
@@ -55,7 +56,7 @@ fn is_removed(node: &NodeId, ctx: &Ctx<'_>) -> bool {
     ctx.gossip.is_removed(node) || ctx.gossip.roster().is_expelled(node)
 }
 
-/// Whether so many grantors were removed that the others can never grant a lease.
+/// Whether at least half of the grantors were removed, so that the others can never grant a lease.
 pub(in crate::owner) fn are_lost(grantors: &[NodeId], ctx: &Ctx<'_>) -> bool {
     2 * grantors.iter().filter(|it| is_removed(it, ctx)).count() >= grantors.len()
 }
@@ -239,9 +240,20 @@ impl Owner {
         };
         // If the grants are split, neither run gets a majority.
         let is_waiting = job.actor == ctx.me && job.tasks.iter().any(|it| it.leasing);
-        if self
-            .twins_of(job)
-            .any(|it| has_run(it) || (is_waiting && it.state == JobState::Active && it.id < id))
+        let planned = job.spec.run_of.map_or(0, |it| it.planned);
+        let twins = || {
+            self.rival_runs(job)
+                .filter(|it| it.0 == planned)
+                .map(|it| it.1)
+        };
+        // After a long partition, only the records of the other version's last runs remain.
+        let may_have_expired = cluster_date(ctx).since(job.submitted) >= ctx.config.retention
+            && self
+                .rival_runs(job)
+                .any(|(at, it)| at > planned && has_run(it));
+        if may_have_expired
+            || twins()
+                .any(|it| has_run(it) || (is_waiting && it.state == JobState::Active && it.id < id))
         {
             if job.state == JobState::Active {
                 // An active job can be stopped.
@@ -249,8 +261,7 @@ impl Owner {
             }
             return true;
         }
-        self.twins_of(job)
-            .any(|it| !it.state.is_over() && self.leases.has_granted(it.id))
+        twins().any(|it| !it.state.is_over() && self.leases.has_granted(it.id))
     }
 
     /// A host reports nothing during a slow start. Its wait has ended if this owner agrees and a majority is reachable.

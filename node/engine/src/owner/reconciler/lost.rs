@@ -17,7 +17,7 @@ use crate::effect::EventKind;
 use crate::input::Target;
 use crate::job::{Job, JobState};
 use crate::owner::Owner;
-use crate::owner::workloads::cluster_date;
+use crate::owner::workloads::planned_before_loss;
 use crate::owner::workloads::updates::emit_job_event;
 use crate::replicas::is_service;
 use crate::table::short_hash;
@@ -249,11 +249,7 @@ impl Owner {
             }
         }
         (job.first_version, job.term) = (current.first_version, current.term);
-        if spec.schedule.is_some() {
-            // Its runs until the loss may have started.
-            job.planned =
-                (cluster_date(ctx).as_micros() / 1_000_000).saturating_sub(lost_for.as_secs());
-        }
+        job.planned = planned_before_loss(&job, lost_for, ctx);
         job.update.complete = spec.replaces.is_some();
         job.update.released = u32::from(!current.is_gated);
         if let Some(count) = goal

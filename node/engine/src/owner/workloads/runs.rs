@@ -150,8 +150,11 @@ impl Owner {
         jobs.filter(move |job| self.is_run_of(job, schedule))
     }
 
-    /// The runs that other versions of a project's schedule have created for the same time, during a partition.
-    pub(in crate::owner) fn twins_of<'a>(&'a self, run: &'a Job) -> impl Iterator<Item = &'a Job> {
+    /// The runs of other versions of a project's schedule for the same node, with their scheduled times.
+    pub(in crate::owner) fn rival_runs<'a>(
+        &'a self,
+        run: &'a Job,
+    ) -> impl Iterator<Item = (u64, &'a Job)> {
         let of = run.spec.run_of.filter(|_| !run.spec.project.is_empty());
         of.into_iter().flat_map(move |of| {
             let schedule = Lineage {
@@ -159,14 +162,21 @@ impl Owner {
                 project: &run.spec.project,
                 name: schedule_name(&run.spec),
             };
-            self.runs_of(schedule).filter(move |it| {
-                it.id != run.id
-                    && it
-                        .spec
-                        .run_of
-                        .is_some_and(|it| (it.planned, it.node) == (of.planned, of.node))
+            self.runs_of(schedule).filter_map(move |it| {
+                let other = it
+                    .spec
+                    .run_of
+                    .filter(|it| it.job != of.job && it.node == of.node)?;
+                Some((other.planned, it))
             })
         })
+    }
+
+    /// The times of the local runs of all versions of a schedule.
+    pub(super) fn run_times(&self, id: JobId, spec: &JobSpec) -> BTreeSet<u64> {
+        self.runs_of(Lineage::of(id, spec))
+            .filter_map(|it| Some(it.spec.run_of?.planned))
+            .collect()
     }
 
     /// The active runs that a new run would overlap.

@@ -212,11 +212,14 @@ impl Owner {
     ) -> Result<(), CommandError> {
         let (spec, times) = self.triggerable(id, ctx)?;
         let date = cluster_date(ctx);
-        // The time determines a run's ID. Full minutes belong to the schedule, and each trigger needs its own second.
+        // The time determines a run's ID. Full minutes belong to the schedule, and each trigger needs its own second,
+        // also across versions: runs with the same time count as one.
+        let taken = self.run_times(id, &spec);
         let mut planned = date.as_micros() / 1_000_000;
         let runs = loop {
             let runs = new_runs(id, &spec, planned, &times, ctx);
-            let is_taken = runs.iter().any(|run| self.is_known(run_id(&run.of)));
+            let is_taken =
+                taken.contains(&planned) || runs.iter().any(|run| self.is_known(run_id(&run.of)));
             if !planned.is_multiple_of(60) && !is_taken {
                 break runs;
             }
@@ -384,6 +387,33 @@ fn are_most_clocks_unset(ctx: &Ctx<'_>) -> bool {
 
 const fn second(second: u64) -> Time {
     Time(second.saturating_mul(1_000_000))
+}
+
+/// The time up to which the lost owners of a schedule may have started its runs. A run that was due while their loss went
+/// unnoticed is reported, because starting it could repeat it.
+pub(in crate::owner) fn planned_before_loss(
+    job: &Job,
+    lost_for: Duration,
+    ctx: &mut Ctx<'_>,
+) -> u64 {
+    let Some(times) = job.spec.schedule.as_ref().and_then(|it| Times::of(it).ok()) else {
+        return 0;
+    };
+    let noticed = cluster_date(ctx) - lost_for;
+    let until = noticed.as_micros() / 1_000_000;
+    let is_uncertain = |at: &u64| {
+        second(*at) > job.submitted && noticed.since(second(*at)) <= ctx.config.audit * 3
+    };
+    if let Some(planned) = times.until(until).filter(is_uncertain) {
+        let name = run_name(&job.spec.name, &times.stamp(planned), None);
+        skip_run(
+            &name,
+            job.id,
+            "its owners were lost around that time, so it may not have run; `starling trigger` starts a run",
+            ctx,
+        );
+    }
+    until
 }
 
 /// How late a run may begin.
