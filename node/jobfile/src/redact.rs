@@ -6,7 +6,17 @@ use std::fmt::Write as _;
 use crate::compose::yaml::{self, Merge, Node, Value};
 
 /// The only item of the list that replaces a value.
-pub(crate) const PLACEHOLDER: &str = "hidden";
+const PLACEHOLDER: &str = "hidden";
+pub(crate) const UNFILLED: &str =
+    "`[hidden]` stands for a secret value; replace it with that value";
+
+/// Whether a value was removed by [`without_secrets`].
+pub(crate) fn is_placeholder(node: &Node) -> bool {
+    let Value::List(list) = &node.value else {
+        return false;
+    };
+    matches!(&list[..], [Node { value: Value::Scalar(text), .. }] if text == PLACEHOLDER)
+}
 
 /// The text without secret values. A file that has some is written again from its tree, because a value may be spread
 /// over lines or come from an anchor. `None` if it is not YAML.
@@ -151,7 +161,8 @@ mod tests {
         ] {
             let hidden = without_secrets(text).unwrap();
             assert!(!hidden.contains("hunter"), "{hidden}");
-            assert!(parse(&[("f", &hidden)], asked).is_err(), "{hidden}");
+            let error = parse(&[("f", &hidden)], asked).unwrap_err().to_string();
+            assert!(error.contains(UNFILLED), "{error}");
             let filled = parse(&[("f", &hidden.replace("[hidden]", "x"))], asked).unwrap();
             assert_eq!(filled.jobs[0].job.image.as_deref(), Some("a:1"));
         }

@@ -51,11 +51,8 @@ pub(crate) fn scalar(node: &Node) -> Result<String, Fault> {
     match &node.value {
         Value::Scalar(text) => Ok(text.clone()),
         Value::Null => Ok(String::new()),
-        Value::List(list) if matches!(&list[..], [Node { value: Value::Scalar(text), .. }] if text == crate::redact::PLACEHOLDER) => {
-            Err(Fault::new(
-                node.line,
-                "`[hidden]` stands for a secret value; replace it with that value",
-            ))
+        _ if crate::redact::is_placeholder(node) => {
+            Err(Fault::new(node.line, crate::redact::UNFILLED))
         }
         _ => Err(Fault::new(node.line, "expected a string")),
     }

@@ -147,7 +147,9 @@ impl<'a> Field<'a> {
     }
 
     fn mismatch<T>(self, expected: &str) -> &'a [T] {
-        if !self.is_empty() {
+        if self.node.is_some_and(crate::redact::is_placeholder) {
+            self.refuse(crate::redact::UNFILLED);
+        } else if !self.is_empty() {
             self.refuse(format!("`{}` must be {expected}", self.key));
         }
         &[]
