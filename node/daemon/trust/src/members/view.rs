@@ -275,7 +275,7 @@ impl Snapshot {
         }
         let volumes = self.known.get(node).into_iter().flat_map(|it| &it.volumes);
         warnings.extend(volumes.map(|volume| {
-            format!("volume {volume} was stored there; run `starling volume promote {volume}` or `starling volume forget {volume}`")
+            format!("volume {volume} was stored there; run `starling volume promote {volume}` if it has a copy, or else `starling volume forget {volume}`")
         }));
         let members = self.roster.members().keys();
         let unreached = members.filter(|it| !self.known.get(it).is_some_and(|it| it.is_live));
