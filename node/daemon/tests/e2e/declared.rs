@@ -141,6 +141,14 @@ async fn a_second_service_without_a_project_is_refused_in_the_same_volume() {
     };
     let apply = async |text: String| world.cli(0, &["apply", "-f", &write(&world, &text)]).await;
     apply(single(1, "volumes = ['posts']")).await.ok();
+    let file = write(&world, &single(2, "volumes = ['posts']"));
+    assert!(
+        world
+            .cli(0, &["plan", "-f", &file])
+            .await
+            .err
+            .contains("`apply` will refuse this file")
+    );
     let error = apply(single(2, "volumes = ['posts']")).await.fails(1);
     assert!(
         error.contains("volume posts") && error.contains(r#"add `project = ""`"#),
@@ -151,5 +159,49 @@ async fn a_second_service_without_a_project_is_refused_in_the_same_volume() {
         .ok();
     assert!(apply(single(3, "")).await.err.contains("already running"));
     processes_are(&world, &["blog-2", "blog-3"]).await;
+    world.end().await;
+}
+
+#[tokio::test]
+async fn an_update_that_a_stop_overtakes_is_reported_as_cancelled() {
+    let world = World::of(1).await;
+    let file = write(&world, &service(&world, "web", 1, ""));
+    world.cli(0, &["apply", "-f", &file]).await.ok();
+    write(
+        &world,
+        &service(&world, "web", 2, "ready = { command = ['false'] }"),
+    );
+    let client = world.spawn(0, &["apply", "-f", &file]);
+    processes_are(&world, &["web-1", "web-2"]).await;
+    world.cli(0, &["stop", "home/web"]).await.ok();
+    let error = finish(client).await.fails(1);
+    assert!(error.contains("a later command has stopped"), "{error}");
+    processes_are(&world, &[]).await;
+
+    write(&world, &service(&world, "web", 3, ""));
+    world.cli(0, &["apply", "-f", &file]).await.ok();
+    let history = world.cli(0, &["history", "home", "--json"]).await.json();
+    assert_eq!(history["items"][1]["result"], "superseded");
+    world.cli(0, &["down", "home"]).await.ok();
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_service_whose_secret_was_removed_is_not_started() {
+    let world = World::of(1).await;
+    let file = write(&world, "value");
+    world
+        .cli(0, &["secret", "set", "home/key", "--file", &file])
+        .await
+        .ok();
+    write(
+        &world,
+        &service(&world, "web", 1, "secrets = ['key']"),
+    );
+    world.cli(0, &["apply", "-f", &file]).await.ok();
+    world.cli(0, &["down", "home"]).await.ok();
+    world.cli(0, &["secret", "rm", "home/key"]).await.ok();
+    let error = world.cli(0, &["start", "home/web"]).await.fails(1);
+    assert!(error.contains("secret set"), "{error}");
     world.end().await;
 }
