@@ -56,7 +56,7 @@ impl World {
         self.remark(&format!("fault: {node:?} is paused for {length:?}"));
         let until = self.now + length;
         if let Some(machine) = self.machines.get_mut(&node) {
-            machine.paused = until;
+            machine.paused = machine.paused.max(until);
         }
     }
 
