@@ -162,6 +162,8 @@ struct Retries {
     clean_exits: u32,
     /// Number of consecutive short attempts.
     short_runs: u32,
+    /// Whether an attempt has ended after its program started.
+    has_exited: bool,
     /// Number of consecutive nodes on which it could not start.
     not_started: u32,
     /// The node on which it is retried when its delay ends.
@@ -235,6 +237,17 @@ impl Task {
     /// Number of consecutive short attempts.
     pub(crate) const fn short_runs(&self) -> u32 {
         self.status.retries.short_runs
+    }
+
+    /// Whether its program has started. An attempt can end before that, by a stop or a failed start.
+    pub(crate) fn has_started(&self) -> bool {
+        let has_result = self
+            .outcome
+            .as_ref()
+            .is_some_and(|it| !matches!(it, Outcome::NotStarted(_)));
+        self.started.is_some()
+            || self.status.retries.has_exited
+            || (has_result && self.attempts > u32::from(self.halting))
     }
 
     /// The node on which the task is retried when its delay ends.

@@ -280,6 +280,11 @@ impl TaskMut<'_> {
         retries.short_runs = retries.short_runs.saturating_add(1);
     }
 
+    /// The task's program has exited, perhaps before its start was reported.
+    pub(crate) const fn note_exit(&mut self) {
+        self.task.status.retries.has_exited = true;
+    }
+
     /// The task could not start. Returns the number of consecutive such failures.
     pub(crate) const fn fail_to_start(&mut self) -> u32 {
         self.task.status.retries.not_started += 1;

@@ -367,10 +367,7 @@ impl Owner {
             tasks.filter(|task| holds(task)).count() >= newest.wanted() as usize
         };
         Some(match after.condition {
-            // A stop ends an attempt even before its process has started.
-            Condition::Started => {
-                of_all(|task| task.started.is_some() || task.attempts > u32::from(task.halting))
-            }
+            Condition::Started => of_all(Task::has_started),
             Condition::Healthy => {
                 of_all(|task| task.state == TaskState::Running && task.ready_since.is_some())
             }

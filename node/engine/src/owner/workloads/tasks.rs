@@ -166,6 +166,9 @@ impl Owner {
         let was_stable = task.ready_since.is_some() && ran >= watch;
         let is_clean_exit = state == TaskState::Succeeded && was_stable;
         task.end_attempt(ran, ctx.config.retry_reset, is_clean_exit);
+        if !task.halting && !matches!(outcome, Outcome::NotStarted(_)) {
+            task.note_exit();
+        }
         match state {
             TaskState::Succeeded => self.scheduler.on_success(from, &task, ran),
             TaskState::Failed => self.scheduler.on_failure(from, id.job, ctx.now),
