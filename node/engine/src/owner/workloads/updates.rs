@@ -31,6 +31,8 @@ pub(super) use rollout::Updates;
 
 /// Interval at which an update checks whether it can advance.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Time after which an update that lacks capacity no longer waits for its unreachable owners.
+const PARTITION_TIMEOUT: Duration = Duration::from_secs(600);
 /// The reason for rolling back an update in favour of another.
 pub(in crate::owner) const SUPERSEDED: &str = "it was superseded by another update";
 
@@ -257,7 +259,7 @@ impl Owner {
             self.scheduler.lacks_capacity(&job.queue_key()),
         );
         let updates = &mut self.workloads.updates;
-        if lacks_capacity && !has_quorum(job, ctx) {
+        if lacks_capacity && !has_quorum(job, ctx) && may_be_partitioned(job, ctx) {
             // The other side of a partition may have the capacity, so this side must not fail the update.
             updates.extend(id, ctx.now);
         }
@@ -376,6 +378,18 @@ impl Owner {
             }
         }
     }
+}
+
+/// Whether an unreachable owner of a job may soon return.
+fn may_be_partitioned(job: &Job, ctx: &Ctx<'_>) -> bool {
+    let mut absent = job
+        .owners
+        .iter()
+        .filter(|it| !ctx.is_alive(it) && !ctx.gossip.is_removed(it));
+    absent.any(|node| {
+        let since = ctx.gossip.member(node).map_or(job.submitted, |it| it.since);
+        ctx.now.since(since) < PARTITION_TIMEOUT
+    })
 }
 
 pub(in crate::owner) fn emit_job_event(
