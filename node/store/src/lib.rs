@@ -10,6 +10,7 @@
 mod error;
 mod lock;
 mod open;
+mod verify;
 mod writer;
 
 #[cfg(test)]

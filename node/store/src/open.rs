@@ -1,19 +1,16 @@
-//! Opens the file: locks it, checks its version without modifying it, creates it if necessary, and reads its contents.
+//! Opens the file: locks it, verifies it without modifying it, creates it if necessary, and reads its contents.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::{PoisonError, RwLock};
 
-use redb::{
-    Builder, Database, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend,
-    TableDefinition, TableError,
-};
+use redb::{Builder, Database, ReadableDatabase, ReadableTable, TableDefinition};
 
+use crate::verify::verify;
 use crate::{FORMAT, Lock, Saved, StoreError};
 
 pub(crate) const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
-const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
-const FORMAT_KEY: &str = "format";
+pub(crate) const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
+pub(crate) const FORMAT_KEY: &str = "format";
 
 /// Size of the page cache. The data is read once at startup and then only written.
 const CACHE_BYTES: usize = 8 << 20;
@@ -33,13 +30,19 @@ pub(crate) struct OpenFile {
 pub(crate) fn open(path: &Path) -> Result<(OpenFile, Saved), StoreError> {
     let lock = lock(path)?;
     let length = fs::metadata(path).map(|data| data.len());
+    let mut needs_repair = false;
     match length {
         Ok(0) => create(path)?,
-        Ok(_) => check_version(path)?,
+        Ok(_) => needs_repair = verify(path)?,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => create(path)?,
         Err(error) => return Err(StoreError::io(path, error)),
     }
     let mut database = open_database(path)?;
+    if needs_repair {
+        database
+            .check_integrity()
+            .map_err(|error| StoreError::redb(path, error))?;
+    }
     let saved = read_all(&database).map_err(|error| StoreError::redb(path, error))?;
     let data_size: usize = saved
         .iter()
@@ -63,7 +66,7 @@ pub(crate) fn open_database(path: &Path) -> Result<Database, StoreError> {
         .map_err(|error| StoreError::redb(path, error))
 }
 
-fn builder() -> Builder {
+pub(crate) fn builder() -> Builder {
     let mut builder = Builder::new();
     builder.set_cache_size(CACHE_BYTES);
     builder
@@ -106,50 +109,7 @@ fn fill(draft: &Path) -> Result<(), redb::Error> {
     Ok(database.close()?)
 }
 
-/// Refuses a newer format before anything could write to the file.
-fn check_version(path: &Path) -> Result<(), StoreError> {
-    let found = match builder().open_read_only(path) {
-        Ok(database) => {
-            let found = version(&database);
-            let closed = database.close();
-            closed.map_err(|error| StoreError::redb(path, error))?;
-            found
-        }
-        // The file was not closed cleanly and needs repair to be read. Repair a copy in memory instead.
-        Err(DatabaseError::RepairAborted) => {
-            let bytes = fs::read(path).map_err(|error| StoreError::io(path, error))?;
-            let copy = builder()
-                .create_with_backend(Copy(RwLock::new(bytes)))
-                .map_err(|error| StoreError::redb(path, error))?;
-            version(&copy)
-        }
-        Err(error) => return Err(StoreError::redb(path, error)),
-    };
-    match found.map_err(|error| StoreError::redb(path, error))? {
-        Some(FORMAT) => Ok(()),
-        Some(found) if found > FORMAT => Err(StoreError::Newer {
-            path: path.to_owned(),
-            found,
-            known: FORMAT,
-        }),
-        _ => Err(StoreError::Damaged {
-            path: path.to_owned(),
-            problem: "the file has no format version, so starling did not write it".to_owned(),
-        }),
-    }
-}
-
-fn version(database: &impl ReadableDatabase) -> Result<Option<u64>, redb::Error> {
-    let transaction = database.begin_read()?;
-    let table = match transaction.open_table(META) {
-        Ok(table) => table,
-        Err(TableError::TableDoesNotExist(_)) => return Ok(None),
-        Err(error) => return Err(error.into()),
-    };
-    Ok(table.get(FORMAT_KEY)?.map(|value| value.value()))
-}
-
-fn read_all(database: &Database) -> Result<Saved, redb::Error> {
+pub(crate) fn read_all(database: &Database) -> Result<Saved, redb::Error> {
     let transaction = database.begin_read()?;
     let table = transaction.open_table(STATE)?;
     let mut saved = Vec::new();
@@ -171,54 +131,5 @@ pub(crate) fn compact(path: &Path, database: &mut Database) {
     match database.compact() {
         Ok(_) => tracing::info!(before, now = length_of(path), "compacted the store"),
         Err(error) => tracing::warn!(%error, "cannot compact the store"),
-    }
-}
-
-/// A database backend that holds a copy of the file in memory.
-#[derive(Debug)]
-struct Copy(RwLock<Vec<u8>>);
-
-impl Copy {
-    fn span(offset: u64, length: usize) -> std::io::Result<std::ops::Range<usize>> {
-        let start = usize::try_from(offset).map_err(std::io::Error::other)?;
-        let end = start.checked_add(length);
-        end.map(|end| start..end)
-            .ok_or_else(|| std::io::ErrorKind::InvalidInput.into())
-    }
-}
-
-impl StorageBackend for Copy {
-    fn len(&self) -> std::io::Result<u64> {
-        let bytes = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        u64::try_from(bytes.len()).map_err(std::io::Error::other)
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> std::io::Result<()> {
-        let bytes = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let span = Self::span(offset, out.len())?;
-        let found = bytes.get(span).ok_or(std::io::ErrorKind::UnexpectedEof)?;
-        out.copy_from_slice(found);
-        Ok(())
-    }
-
-    fn set_len(&self, len: u64) -> std::io::Result<()> {
-        let len = usize::try_from(len).map_err(std::io::Error::other)?;
-        let mut bytes = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        bytes.resize(len, 0);
-        Ok(())
-    }
-
-    fn sync_data(&self) -> std::io::Result<()> {
-        Ok(())
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
-        let mut bytes = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let span = Self::span(offset, data.len())?;
-        let target = bytes
-            .get_mut(span)
-            .ok_or(std::io::ErrorKind::UnexpectedEof)?;
-        target.copy_from_slice(data);
-        Ok(())
     }
 }

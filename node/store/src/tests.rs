@@ -44,6 +44,45 @@ async fn committed_batches_survive_reopening() {
 }
 
 #[tokio::test]
+async fn damage_to_any_page_is_reported_or_changes_no_row() {
+    let (_dir, path) = temp_store();
+    let (store, _) = Store::open(&path).unwrap();
+    for key in 0..20 {
+        store
+            .commit(put(&key.to_string(), &"value".repeat(100)))
+            .await
+            .unwrap();
+    }
+    drop(store);
+    let (_, rows) = Store::open(&path).unwrap();
+    let good = std::fs::read(&path).unwrap();
+    let mut reported = 0;
+    for (page, _) in good
+        .chunks(4_096)
+        .enumerate()
+        .filter(|it| it.1.iter().any(|byte| *byte != 0))
+    {
+        for flipped in [None, Some(2), Some(300)] {
+            let mut bad = good.clone();
+            match flipped {
+                None => bad[page * 4_096..][..4_096].fill(0),
+                Some(at) => bad[page * 4_096 + at] ^= 1,
+            }
+            std::fs::write(&path, &bad).unwrap();
+            match Store::open(&path) {
+                Ok((_, found)) => assert!(found == rows, "page {page}, {flipped:?}"),
+                Err(error) => {
+                    assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
+                    assert!(std::fs::read(&path).unwrap() == bad);
+                    reported += 1;
+                }
+            }
+        }
+    }
+    assert!(reported >= 10, "{reported}");
+}
+
+#[tokio::test]
 async fn one_process_and_one_handle_at_a_time() {
     let (_dir, path) = temp_store();
     let (store, _) = Store::open(&path).unwrap();

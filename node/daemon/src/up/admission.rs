@@ -109,7 +109,7 @@ pub(super) fn open_store(data: &DataDir, args: &UpArgs) -> Result<(Store, Saved)
         );
     }
     let opened = match Store::open(&path) {
-        Err(error @ StoreError::Damaged { .. }) if args.recover => {
+        Err(error @ StoreError::Damaged { .. }) if args.recover || args.join.is_some() => {
             tracing::warn!(%error, "the saved state is damaged; starting without jobs");
             put_aside(&path).map_err(failed)?;
             Store::open(&path)
