@@ -1,14 +1,29 @@
 //! Re-executes the daemon in its own process.
 
+use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
-/// Executes the binary now at `exe` with the current arguments, except the one-time flags for joining and recovery.
+/// Maximum time for the new program to check the configuration.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Executes the binary now at `exe`.
 /// Returns only on failure; the service manager then restarts the daemon.
 pub fn begin_anew(exe: &Path, sockets: Option<OwnedFd>) -> io::Error {
+    let input = sockets.map_or_else(Stdio::inherit, Stdio::from);
+    let error = std::process::Command::new(exe)
+        .args(arguments())
+        .stdin(input)
+        .exec();
+    io::Error::other(format!("{}: {error}", exe.display()))
+}
+
+/// The current arguments, except the one-time flags for joining and recovery.
+fn arguments() -> Vec<OsString> {
     let mut args = Vec::new();
     let mut given = std::env::args_os().skip(1);
     while let Some(arg) = given.next() {
@@ -20,10 +35,30 @@ pub fn begin_anew(exe: &Path, sockets: Option<OwnedFd>) -> io::Error {
             _ => args.push(arg),
         }
     }
-    let input = sockets.map_or_else(Stdio::inherit, Stdio::from);
-    let error = std::process::Command::new(exe)
-        .args(args)
-        .stdin(input)
-        .exec();
-    io::Error::other(format!("{}: {error}", exe.display()))
+    args
+}
+
+/// Asks the binary now at `exe` whether it accepts the configuration.
+pub async fn check(exe: &Path) -> io::Result<()> {
+    let run = async |flags: Vec<OsString>| {
+        let mut command = tokio::process::Command::new(exe);
+        command
+            .args(["config", "check"])
+            .args(flags)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        tokio::time::timeout(CHECK_TIMEOUT, command.output()).await?
+    };
+    let flags = arguments().into_iter().skip_while(|it| it != "up").skip(1);
+    let checked = run(std::iter::once("--".into()).chain(flags).collect()).await?;
+    // Versions up to 0.3.0 lack the command, and exit with a usage error.
+    if checked.status.success() || run(vec!["--help".into()]).await?.status.code() == Some(2) {
+        return Ok(());
+    }
+    let problem = String::from_utf8_lossy(&checked.stderr);
+    Err(io::Error::other(format!(
+        "{} ({})",
+        problem.trim(),
+        checked.status
+    )))
 }

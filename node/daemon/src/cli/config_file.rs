@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory};
+use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, Subcommand};
 use starling_cli::error::CliError;
 use starling_cli::output;
 use starling_jobfile::nearest::nearest;
@@ -32,6 +32,36 @@ const FLAGS_ONLY: [(&str, &str); 5] = [
     ),
     ("help", "see `starling up --help`"),
 ];
+
+#[derive(Subcommand, Debug)]
+pub(super) enum ConfigCommand {
+    /// Check the keys and values of a configuration file
+    Check {
+        /// Configuration file [default: the one that `up` reads]
+        file: Option<PathBuf>,
+        /// Flags of `up` to check together with the file
+        #[arg(last = true)]
+        flags: Vec<OsString>,
+    },
+}
+
+/// Parses the configuration as `up` would.
+pub(super) fn check(path: Option<PathBuf>, flags: Vec<OsString>) -> Result<ExitCode, CliError> {
+    let mut args = vec!["starling".into(), "up".into()];
+    args.extend(
+        path.into_iter()
+            .flat_map(|it| ["--config".into(), it.into()])
+            .chain(flags),
+    );
+    let matches = Cli::command()
+        .try_get_matches_from(with_file(args)?)
+        .map_err(|error| CliError::Usage(reason(&error)))?;
+    output::line(&match matches.subcommand_matches("up").and_then(file) {
+        Some(path) => format!("{} is valid", path.display()),
+        None => "there is no configuration file, so the defaults apply".to_owned(),
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
 
 /// Adds the configuration file's flags to the arguments, if they start a daemon.
 pub(super) fn with_file(args: Vec<OsString>) -> Result<Vec<OsString>, CliError> {

@@ -20,6 +20,7 @@ use clap_complete::Shell;
 use starling_api::clipped;
 use starling_cli::{compose_share, output, tokens};
 
+use config_file::ConfigCommand;
 pub(crate) use config_file::{SYSTEM as SYSTEM_CONFIG, example as config_example};
 pub use demo_args::DemoArgs;
 use demo_args::DemoCommand;
@@ -63,7 +64,10 @@ enum Command {
     Demo(DemoCommand),
     Service(ServiceArgs),
     /// Print a commented configuration file for `up`
-    Config,
+    Config {
+        #[command(subcommand)]
+        command: Option<ConfigCommand>,
+    },
     /// Print the version
     Version,
     /// Print shell completions
@@ -182,7 +186,10 @@ fn dispatch(command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Up(args) => crate::up::up(*args),
         Command::Service(args) => crate::service::service(&args),
-        Command::Config => config_file::print(),
+        Command::Config { command: None } => config_file::print(),
+        Command::Config {
+            command: Some(ConfigCommand::Check { file, flags }),
+        } => config_file::check(file, flags),
         Command::Version => {
             output::line(&Cli::command().render_version())?;
             Ok(ExitCode::SUCCESS)

@@ -32,6 +32,8 @@ pub(super) async fn until_left(
     let mut interrupt = signal(SignalKind::interrupt()).map_err(cannot)?;
     let mut hang_up = signal(SignalKind::hangup()).map_err(cannot)?;
     let mut reload = signal(SignalKind::user_defined2()).map_err(cannot)?;
+    // An upgrade replaces the file, after which its path cannot be read.
+    let exe = std::env::current_exe()?;
     let (mut asked, mut keeps_tasks) = (false, false);
     loop {
         tokio::select! {
@@ -47,6 +49,10 @@ pub(super) async fn until_left(
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
             _ = reload.recv() => {
+                if let Err(error) = starling_driver::reload::check(&exe).await {
+                    tracing::error!(%error, "reload refused; the previous program and configuration keep running");
+                    continue;
+                }
                 tracing::info!("reloading; tasks keep running");
                 keeps_tasks = true;
                 handle.restart().await;

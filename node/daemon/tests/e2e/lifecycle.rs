@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use starling_api::{JobDetail, NodeState, VerdictView};
 
-use crate::world::{SOON, World, finish, until};
+use crate::world::{SOON, World, finish, starling, start, until, until_true};
 
 const FILE: &str = "project = 'home'
 [[job]]
@@ -116,6 +116,30 @@ async fn a_reload_keeps_placement_decisions() {
         (why.decided_at_ms, why.candidates[0].verdict),
         (decided, VerdictView::Chosen)
     );
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_reload_with_an_invalid_configuration_keeps_the_daemon_running() {
+    let world = World::of(1).await;
+    let file = crate::needs::configuration(world.root());
+    let check = async || finish(start(&mut starling(&["config", "check", &file]))).await;
+    let valid = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(&file, "ingres = true").unwrap();
+    assert!(check().await.fails(2).contains("did you mean `ingress`"));
+    world.member(0).signal(Signal::USR2);
+    until_true("the reload is refused", SOON, || {
+        world.member(0).log().contains("ingres: unknown key")
+    })
+    .await;
+    world.cli(0, &["nodes"]).await.ok();
+
+    std::fs::write(&file, format!("label = {{ rack = 'a' }}\n{valid}")).unwrap();
+    check().await.ok();
+    world.member(0).signal(Signal::USR2);
+    world
+        .node_when(0, "node-0", SOON, |node| node.labels.contains_key("rack"))
+        .await;
     world.end().await;
 }
 
