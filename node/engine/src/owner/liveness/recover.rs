@@ -23,6 +23,12 @@ impl Owner {
         for mut job in jobs.into_values() {
             if job.actor != ctx.me {
                 job.role = Role::STANDBY;
+                // The rows have the placements from the last time that this node acted.
+                for index in 0..job.len() {
+                    if let Some(mut task) = job.task_mut(index).filter(|it| it.state.is_placed()) {
+                        task.step_down();
+                    }
+                }
             }
             self.jobs.insert(job);
         }
