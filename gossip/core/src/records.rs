@@ -153,6 +153,10 @@ impl Gossip {
         self.last_admitted = now;
         self.novelty += (1.0 - self.novelty) / NOVELTY_WINDOW;
         self.statics.acquire(open.record.fixed, node, from);
+        if self.links.full && self.statics.get(&open.record.fixed).is_some() {
+            // A reinstalled machine has the static part of its predecessor, so none arrives.
+            self.schedule_address_save(now);
+        }
         self.view.insert(Entry::new(open, produced, now));
         if from == node
             && let Some(local) = self.view.local_mut(&node)
