@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use starling_api::{ApiError, NodeState, VolumeDetail, VolumeUser, VolumeView, codes};
+use starling_api::{ApiError, JobState, NodeState, VolumeDetail, VolumeUser, VolumeView, codes};
 use starling_engine::{Command, Engine};
+use starling_http::Backend as _;
 use starling_peer::{VolumeRequest, call};
+use starling_request::spec_from_request;
 use starling_views::volumes;
 
 use super::job_logs::parse;
+use super::lifecycle::{impossible, name_of};
 use super::node_service::NodeService;
 use crate::Cluster;
 
@@ -125,6 +128,22 @@ impl Cluster {
         })
     }
 
+    /// Refuses to delete the volume of an active job without a task, such as a sleeping service or a schedule.
+    async fn protect_idle_users(&self, volume: &str, force: bool) -> Result<(), ApiError> {
+        let jobs = self.jobs().await?.items.into_iter();
+        for job in jobs.filter(|it| !force && it.state == JobState::Active && it.running == 0) {
+            let spec = spec_from_request(self.job(job.id.parse()?, false).await?.spec);
+            if spec.is_ok_and(|it| it.kept_volumes().any(|name| name == volume)) {
+                let name = name_of(&job);
+                return Err(impossible(
+                    format!("volume {volume} belongs to the active job {name}"),
+                    format!("run `starling stop {name}` first, or add --force"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Deletes a volume and its leftovers, or only the leftovers if the volume is already deleted.
     pub(crate) async fn delete_volume(&self, name: &str, force: bool) -> Result<(), ApiError> {
         let home = match self.local.volume(name).await {
@@ -137,6 +156,7 @@ impl Cluster {
         self.local
             .protect_copies(name, force, "deleting it")
             .await?;
+        self.protect_idle_users(name, force).await?;
         let node = &home.node;
         if node.id == self.me.id {
             self.local.remove_volume(home.name).await?;

@@ -86,6 +86,40 @@ async fn a_volume_is_shown_and_deleted_unless_a_task_uses_it() {
     world.end().await;
 }
 
+#[tokio::test]
+async fn the_volume_of_an_active_job_without_a_task_is_not_deleted() {
+    let world = World::of(1).await;
+    world
+        .submit(
+            0,
+            &[
+                "--name",
+                "db",
+                "--restart",
+                "always",
+                "--volume",
+                "db",
+                "--",
+                "sleep",
+                "1000",
+            ],
+        )
+        .await;
+    world
+        .job_when(0, "db", |job| job.summary.running == 1)
+        .await;
+    world.cli(0, &["scale", "db", "0"]).await.ok();
+    world
+        .job_when(0, "db", |job| job.summary.running == 0)
+        .await;
+    let error = world
+        .cli(0, &["volume", "rm", "db", "--yes"])
+        .await
+        .fails(1);
+    assert!(error.contains("active job db"), "{error}");
+    world.end().await;
+}
+
 /// The name of the home node of the volume `db`.
 async fn home(world: &World) -> String {
     let volume = world.client(0).volume("db").await.unwrap();
