@@ -26,6 +26,8 @@ const MAX_RECENT_EVENTS: usize = 2_000;
 const EVENTS_LAG: usize = 8_192;
 /// Maximum time to wait for the engine's reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a promotion, which fetches and unpacks a volume.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 
 /// A closure that reads the engine's state.
 pub(crate) type ReadFn = Box<dyn FnOnce(&Engine) + Send>;
@@ -88,7 +90,13 @@ impl Handle {
         command: Command,
     ) -> Result<Result<Reply, CommandError>, Unavailable> {
         let (sender, receiver) = oneshot::channel();
-        self.ask(Request::Command(command, sender), receiver).await
+        let timeout = if matches!(command, Command::PromoteVolume { .. }) {
+            PROMOTION_TIMEOUT
+        } else {
+            REQUEST_TIMEOUT
+        };
+        self.ask(Request::Command(command, sender), receiver, timeout)
+            .await
     }
 
     /// Like [`Handle::command`], with a refusal as an API error.
@@ -102,9 +110,13 @@ impl Handle {
         step: impl FnOnce(RequestId) -> Step + Send + 'static,
     ) -> Result<Reply, ApiError> {
         let (sender, receiver) = oneshot::channel();
-        self.ask(Request::Step(Box::new(step), sender), receiver)
-            .await?
-            .map_err(refused)
+        self.ask(
+            Request::Step(Box::new(step), sender),
+            receiver,
+            REQUEST_TIMEOUT,
+        )
+        .await?
+        .map_err(refused)
     }
 
     /// Runs a closure on the engine's state.
@@ -114,7 +126,8 @@ impl Handle {
     ) -> Result<T, Unavailable> {
         let (sender, receiver) = oneshot::channel();
         let read = Box::new(move |engine: &Engine| drop(sender.send(read(engine))));
-        self.ask(Request::Read(read), receiver).await
+        self.ask(Request::Read(read), receiver, REQUEST_TIMEOUT)
+            .await
     }
 
     /// Passes a measurement to the engine without waiting. It is dropped if the driver's queue is full, which loses
@@ -175,12 +188,13 @@ impl Handle {
         &self,
         request: Request,
         answer: oneshot::Receiver<T>,
+        timeout: Duration,
     ) -> Result<T, Unavailable> {
         let exchange = async {
             self.requests.send(request).await.map_err(|_| Unavailable)?;
             answer.await.map_err(|_| Unavailable)
         };
-        tokio::time::timeout(REQUEST_TIMEOUT, exchange)
+        tokio::time::timeout(timeout, exchange)
             .await
             .map_err(|_| Unavailable)?
     }
