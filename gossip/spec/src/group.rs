@@ -31,6 +31,9 @@ pub struct Group {
     /// See [`JobSpec::version`]. It is here because `JobSpec` cannot gain fields.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<Version>,
+    /// See [`JobSpec::writes_in_minority`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) writes_in_minority: bool,
 }
 
 /// An init step or a sidecar. Its files are in [`JobSpec::files`].
@@ -90,11 +93,12 @@ impl Group {
             steps,
             reserved,
             version: None,
+            writes_in_minority: false,
         }
     }
 
     pub(crate) const fn is_default(&self) -> bool {
-        self.is_empty() && self.version.is_none()
+        self.is_empty() && self.version.is_none() && !self.writes_in_minority
     }
 
     /// Whether the job has no steps.

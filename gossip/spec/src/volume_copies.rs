@@ -42,6 +42,13 @@ impl CopyPolicy {
     /// Splits a volume specification into the copy policy and the remaining text. The policy consists of the trailing
     /// options `copies=1`, `every=15m`, `lost_after=10m` and `before=COMMAND`. The command must come last.
     pub fn split(text: &str) -> Result<(String, Option<Self>), SpecError> {
+        Self::parse(text).map(|(rest, policy, _)| (rest, policy))
+    }
+
+    /// Like [`Self::split`]. Also returns whether the text has `partition=keep`, which applies to the whole job.
+    #[doc(hidden)]
+    pub fn parse(text: &str) -> Result<(String, Option<Self>, bool), SpecError> {
+        let mut keeps = false;
         let command = [":", ","].iter().filter_map(|sign| {
             let (rest, command) = text.split_once(&format!("{sign}before="))?;
             Some((rest, command))
@@ -59,6 +66,17 @@ impl CopyPolicy {
         for option in options.split(',') {
             let right = match option.split_once('=') {
                 Some(("copies", count)) => count.parse().map(|count| policy.count = count).ok(),
+                Some(("partition", value @ ("keep" | "stop"))) => {
+                    keeps = value == "keep";
+                    continue;
+                }
+                Some(("partition", _)) => {
+                    return Err(SpecError::new(
+                        "volumes",
+                        "`partition` has an unknown value",
+                        "write partition=keep or partition=stop",
+                    ));
+                }
                 Some(("every", time)) => span(time).map(|span| policy.every_ms = span),
                 Some(("lost_after", time)) => {
                     span(time).map(|span| policy.lost_after_ms = Some(span))
@@ -77,15 +95,22 @@ impl CopyPolicy {
                 ));
             }
         }
+        if keeps && policy.lost_after_ms.is_none() {
+            return Err(SpecError::new(
+                "volumes",
+                "`partition=keep` has no effect without `lost_after`",
+                "add `lost_after`, or omit it",
+            ));
+        }
         let has_policy = before.is_some() || others.len() < options.split(',').count();
         let rest = match &*others.join(",") {
             "" => volume.to_owned(),
             others => format!("{volume}:{others}"),
         };
         Ok(if has_policy {
-            (rest, Some(policy))
+            (rest, Some(policy), keeps)
         } else {
-            (text.to_owned(), None)
+            (text.to_owned(), None, false)
         })
     }
 
@@ -95,6 +120,26 @@ impl CopyPolicy {
         let has_options = volume.split(':').count() > 2;
         let sign = if has_options { ',' } else { ':' };
         format!("{volume}{sign}{self}")
+    }
+
+    /// The inverse of [`Self::parse`].
+    #[doc(hidden)]
+    pub fn join_all(&self, volume: &str, keeps: bool) -> String {
+        let count = usize::from(keeps && self.lost_after_ms.is_some());
+        self.join(volume)
+            .replacen(",lost_after=", ",partition=keep,lost_after=", count)
+    }
+}
+
+#[doc(hidden)]
+impl crate::JobSpec {
+    /// Whether the tasks keep running on a home that other members may replace.
+    pub const fn writes_in_minority(&self) -> bool {
+        self.group.writes_in_minority
+    }
+
+    pub const fn set_writes_in_minority(&mut self, writes: bool) {
+        self.group.writes_in_minority = writes;
     }
 }
 

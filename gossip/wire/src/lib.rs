@@ -8,6 +8,8 @@ pub mod jobs;
 #[doc(hidden)]
 pub mod proofs;
 #[doc(hidden)]
+pub mod quorum;
+#[doc(hidden)]
 pub mod removals;
 pub mod replicas;
 #[doc(hidden)]
@@ -52,7 +54,8 @@ pub use starling_types::record::ContainerEngine;
 /// | 9 | performance targets, resizing and sleep ([`Sizing`]), removed nodes, offers and keep-alive ([`Batch`]) |
 /// | 10 | the membership log ([`trust`]), workers, signed jobs, audit digests |
 /// | 11 | declarations of services and schedules, fetching before an update |
-pub const PROTOCOL: u32 = 11;
+/// | 12 | leases and votes for the homes of volumes |
+pub const PROTOCOL: u32 = 12;
 
 /// The former name of [`replicas`].
 #[deprecated = "renamed to `replicas`"]

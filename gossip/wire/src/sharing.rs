@@ -312,6 +312,9 @@ pub enum SharingMessage {
     /// A message about the services of projects. Since protocol 11.
     #[serde(rename = "d11")]
     Declared(crate::declared::DeclaredMessage),
+    /// A message about the home of a volume. Since protocol 12.
+    #[serde(rename = "q12")]
+    Quorum(crate::quorum::QuorumMessage),
 }
 
 impl From<SharingMessage> for JobMessage {

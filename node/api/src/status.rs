@@ -75,6 +75,7 @@ impl ClusterStatus {
             }
         }));
         problems.extend(volumes.iter().filter_map(volume_problem));
+        problems.extend(volumes.iter().flat_map(diverged_leftovers));
         problems.extend(job_problems(&jobs.items));
         problems.sort_by_key(|problem| Reverse(problem.level));
         let more_problems = problems.len().saturating_sub(MAX_PROBLEMS);
@@ -159,6 +160,13 @@ fn volume_problem(volume: &VolumeStatus) -> Option<Problem> {
         volume: Some(name.clone()),
         ..Problem::new(level, text)
     })
+}
+
+fn diverged_leftovers(volume: &VolumeStatus) -> impl Iterator<Item = Problem> {
+    volume.leftovers.iter().filter(|it| it.diverged).map(|leftover| {
+let (name, aside, node) = (&volume.name, &leftover.name, leftover.node.label());
+let text = format!("writes to volume {name} were set aside in {aside} on {node}; recover them, then run `starling volume rm {name} --leftovers`");
+Problem { volume: Some(name.clone()), ..Problem::new(HealthLevel::Warning, text) } })
 }
 
 impl NodeView {

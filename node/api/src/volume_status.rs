@@ -72,6 +72,9 @@ pub struct VolumeLeftover {
     pub name: String,
     /// The node that has it.
     pub node: NodeRef,
+    /// Whether it has writes from a time when other data counted, or when its copy was overdue.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub diverged: bool,
 }
 
 /// A request to promote a copy of a volume to be its data.

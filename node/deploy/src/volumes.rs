@@ -23,11 +23,15 @@ impl Deployer<'_> {
         let Ok(nodes) = self.client.nodes().await else {
             return;
         };
-        let members = nodes
+        let live = nodes
             .items
             .iter()
-            .filter(|node| node.state != NodeState::Left);
-        if members.count() == 2 {
+            .filter(|node| matches!(node.state, NodeState::Alive | NodeState::Suspect))
+            .count();
+        let total = nodes.items.len();
+        if total > 2 && live.saturating_sub(1) <= total / 2 {
+            self.warn(&format!("`lost_after` promotes a copy only if most members agree, and only {live} of {total} are up; remove those that will not return with `starling nodes rm`"));
+        } else if total == 2 {
             self.warn(
                 "with two nodes, `lost_after` also promotes the copy when only the link fails, and the writes on the old \
                  home since that copy are set aside; add a third node, or omit `lost_after` and use `starling volume \

@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::effect::{Effect, Effects, Event};
 use crate::groups::{FullScouts, Group};
 use crate::knowledge::Knowledge;
+use crate::members::Members;
 use crate::projects::Projects;
 use crate::proofs::Proofs;
 use crate::proofs::transport::frames;
@@ -32,6 +33,7 @@ pub(crate) struct Ctx<'a, V = &'a Volumes> {
     pub(crate) me: NodeId,
     pub(crate) config: &'a Config,
     pub(crate) gossip: &'a Gossip,
+    pub(crate) members: &'a Members,
     pub(crate) knowledge: &'a Knowledge,
     pub(crate) group: &'a Group,
     pub(crate) full_scouts: &'a FullScouts,
@@ -55,6 +57,7 @@ macro_rules! context {
             me: $state.gossip.me(),
             config: &$state.config,
             gossip: &$state.gossip,
+            members: &$state.members,
             knowledge: &$state.knowledge,
             group: &$state.group,
             full_scouts: &$state.full_scouts,

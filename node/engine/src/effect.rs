@@ -170,6 +170,26 @@ pub enum VolumeEffect {
         /// Whether to check the container runtime's volume instead of the directory for processes.
         in_engine: bool,
     },
+    /// Raise the volume's [`stamp`](crate::VolumeContent::stamp), and then check it. Answered by `Checked`.
+    #[non_exhaustive]
+    Stamp {
+        /// The volume's name.
+        volume: String,
+        /// As in `Check`.
+        in_engine: bool,
+        /// A stamp that is lower than this one is left unchanged.
+        from: Option<Time>,
+        /// The new stamp.
+        to: Time,
+    },
+    /// Read a copy that this node stores, and fetch its damaged parts again. Answered by `Copied` for this node.
+    #[non_exhaustive]
+    Verify {
+        /// The volume's name.
+        volume: String,
+        /// The content of the copy.
+        parts: Vec<VolumePart>,
+    },
     /// Capture these volumes at one point in time, and send them to other nodes. Answered by `Captured`, and then by
     /// `Copied` for each volume and node, also after a failure.
     Copy {

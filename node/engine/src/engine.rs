@@ -36,6 +36,7 @@ use crate::input::{Command, Input, RequestId, TaskEvent};
 use crate::job::{Job, bounded_reason};
 use crate::knowledge::Knowledge;
 use crate::ledger::Ledger;
+use crate::members::Members;
 use crate::owner::{Imbalance, Owner};
 use crate::partitions::PartitionRecord;
 use crate::projects::Projects;
@@ -54,6 +55,7 @@ const MAX_PASSES: usize = 32;
 pub struct Engine {
     config: Config,
     gossip: Gossip,
+    members: Members,
     owner: Owner,
     host: Host,
     knowledge: Knowledge,
@@ -125,6 +127,7 @@ impl Engine {
             next_orphan_check: now + config.audit,
             config,
             gossip,
+            members: Members::restored(saved.read_members()?, now),
             owner: Owner::default(),
             host: Host::default(),
             knowledge: Knowledge::default(),
@@ -254,6 +257,7 @@ impl Engine {
             return;
         }
         self.host.scouts_mut().on_link_up(&peer, now);
+        self.members.on_contact(peer, &mut fx.saves);
         self.comparisons.new_peers.insert(peer);
         if self.gossip.sees_all() && self.gossip.state(&peer) == Some(MemberState::Alive) {
             self.split(now, fx).0.on_reconnected(peer);
@@ -267,6 +271,7 @@ impl Engine {
         if self.gossip.next_deadline().is_some_and(|at| at <= now) {
             self.with_gossip(now, fx, |g, out| g.tick(now, out));
         }
+        self.members.refresh(&self.gossip, now, &mut fx.saves);
         self.volume_manager(now, fx).maintain_volumes();
         self.compare_tables(now, fx);
         self.sweep_proofs(now, fx);
@@ -615,6 +620,7 @@ impl Engine {
         let (owner, host, ctx) = self.split(now, fx);
         let is_synced = owner.is_synced(&ctx);
         if host.has_left(is_synced && is_copied, now) {
+            self.members.on_shutdown(&self.gossip, now, &mut fx.saves);
             self.with_gossip(now, fx, |g, out| g.leave(now, out));
             fx.now.push(Effect::Left);
         }
@@ -717,6 +723,10 @@ impl Engine {
             MemberState::Suspect => {}
         }
         self.touched = touched;
+        self.members.note_change();
+        if to == MemberState::Alive && from != Some(MemberState::Suspect) {
+            self.volume_manager(now, fx).on_member_alive(node);
+        }
         self.apply_removal(node, now, fx);
     }
 

@@ -45,7 +45,7 @@ use scheduler::occupancy::ScoutSet;
 use sizing::Sizer;
 use workloads::Workloads;
 
-pub(crate) use workloads::volumes::VolumeUsers;
+pub(crate) use workloads::volumes::{VolumeUser, VolumeUsers};
 
 pub(crate) use monitor::pressure::{Conditions, Measured, Measurement};
 pub(crate) use monitor::sensors::IO;

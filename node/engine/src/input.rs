@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use starling_placement::{Amounts, Pressure};
 use starling_wire::jobs::Progress;
 use starling_wire::{
-    Epoch, Health, JobId, JobSpec, NodeId, NodeStatic, Outcome, TaskId, VolumePart,
+    Epoch, Health, JobId, JobSpec, NodeId, NodeStatic, Outcome, TaskId, Time, VolumePart,
 };
 
 /// Matches a [`Reply`](crate::Reply) to its command.
@@ -227,12 +227,19 @@ pub struct VolumeContent {
     pub identity: Option<u64>,
     /// Whether it is known to have no files.
     pub is_empty: bool,
+    /// The time of the last copy that was made of this data. It is stored like the identity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stamp: Option<Time>,
 }
 
 impl VolumeContent {
     /// A volume with this identity.
     pub const fn new(identity: Option<u64>, is_empty: bool) -> Self {
-        Self { identity, is_empty }
+        Self {
+            identity,
+            is_empty,
+            stamp: None,
+        }
     }
 }
 

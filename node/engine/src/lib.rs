@@ -28,6 +28,7 @@ pub mod job;
 mod knowledge;
 pub mod lease;
 mod ledger;
+mod members;
 mod owner;
 mod partitions;
 mod projects;

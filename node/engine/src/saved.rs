@@ -5,6 +5,7 @@
 //! `w` volume copy, `p` project, `a` proofs of a job, `d` declaration.
 //! Values are CBOR with named fields, and older versions skip unknown ones.
 
+pub(crate) mod members;
 mod origin;
 pub(crate) mod proofs;
 mod synthetic;

@@ -51,3 +51,8 @@ pub(crate) const fn knows_v10(fixed: &NodeStatic) -> bool {
 pub(crate) const fn knows_v11(fixed: &NodeStatic) -> bool {
     fixed.protocol >= 11
 }
+
+/// Whether a node supports version 12: leases and votes for the homes of volumes.
+pub(crate) const fn knows_v12(fixed: &NodeStatic) -> bool {
+    fixed.protocol >= 12
+}

@@ -6,6 +6,7 @@ pub(crate) mod data;
 pub(crate) mod groups;
 pub(crate) mod manager;
 pub(crate) mod nodes;
+pub(crate) mod quorum;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use crate::table::{Row, Table};
 use crate::volumes::copies::VolumeCopies;
 use crate::volumes::data::{Fault, LocalVolume, LocalVolumes};
 use crate::volumes::groups::{Group, groups};
+use crate::volumes::quorum::Quorum;
 
 /// Maximum number of volumes in the table. Further volumes do not bind their tasks.
 const MAX_VOLUMES: usize = 16_384;
@@ -46,6 +48,7 @@ pub(crate) struct Volumes {
     refusals: BTreeMap<String, (String, Time)>,
     pub(crate) copies: VolumeCopies,
     pub(crate) local: LocalVolumes,
+    pub(crate) quorum: Quorum,
     /// When volume maintenance is next due.
     pub(crate) next: Option<Time>,
 }
@@ -59,6 +62,10 @@ impl Volumes {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.homes.is_empty()
+    }
+
+    pub(crate) fn has_space(&self) -> bool {
+        self.homes.len() < MAX_VOLUMES
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &VolumeHome> {
@@ -147,6 +154,26 @@ impl Volumes {
         homes.flat_map(|home| self.copies.of(&home.volume).filter(|copy| copy.is_of(home)))
     }
 
+    /// The time of a volume's newest copy; zero if it has none.
+    pub(crate) fn newest_taken(&self, volume: &str) -> Time {
+        self.copies_of(volume)
+            .map(|it| it.taken)
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Whether a volume of this node has a copy that may be newer than its data.
+    pub(crate) fn is_behind(&self, volume: &str) -> bool {
+        let local = self
+            .local
+            .all
+            .get(volume)
+            .filter(|it| it.record.term.is_some() && !it.is_current);
+        local
+            .and_then(|it| it.record.taken)
+            .is_some_and(|taken| taken < self.newest_taken(volume))
+    }
+
     /// The groups of this node's volumes that are copied.
     pub(crate) fn groups(&self) -> Vec<Group> {
         groups(self.local.usages.values(), |name| self.local.is_home(name))
@@ -185,7 +212,14 @@ impl Volumes {
         if self.copies.promotion(volume).is_some() {
             return Some("a copy is being unpacked".to_owned());
         }
-        let local = self.local.all.get(volume)?;
+        let local = self.local.all.get(volume);
+        if self.quorum.is_fenced(volume) && local.is_none_or(|it| it.fault().is_none()) {
+            return Some(match self.get(volume).filter(|it| it.node.is_some()) {
+Some(home) => format!("its node is in a minority, and the other members may promote a copy; if they are switched off, run `starling volume adopt {volume} {}`", home.host),
+None => "its node is in a minority, and the other members may create it too; remove lost members with `starling nodes rm`, or add `partition=keep` to the volume".to_owned(),
+});
+        }
+        let local = local?;
         let Some(fault) = local.fault() else {
             return local.error.clone().filter(|_| local.record.invalid);
         };
@@ -198,6 +232,10 @@ impl Volumes {
         } else if fault == Fault::Replaced {
             format!(
                 "restore a copy with `starling volume promote {volume}`, or keep this data with {adopt}"
+            )
+        } else if fault == Fault::Outdated {
+            format!(
+                "that copy will be restored when it is reachable, or keep this data with {adopt}"
             )
         } else {
             "the newest reachable copy will be restored".to_owned()

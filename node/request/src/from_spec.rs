@@ -160,7 +160,11 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
         .unwrap_or_default();
     let vm = vm.as_deref().map(|vm| vm::into_request(vm, &mut shared));
     let mut policies = volume_copies.clone();
-    copies::into_request(&mut policies, &mut shared.volumes);
+    copies::into_request(
+        &mut policies,
+        spec.writes_in_minority(),
+        &mut shared.volumes,
+    );
     let (init_steps, sidecars) = group::into_request(spec, &mut policies);
     let SharedFields {
         memory,

@@ -26,7 +26,9 @@ pub(crate) fn apply(
     for sidecar in sidecars {
         steps.push(step(sidecar, true, spec)?);
     }
+    let writes_in_minority = spec.writes_in_minority();
     spec.group = Group::new(steps, spec.need);
+    spec.set_writes_in_minority(writes_in_minority);
     let reserved = spec.group.reserved;
     for (key, is_conflict) in [
         ("cpu", reserved.cpu > 0 && spec.sizing.cpu.is_some()),
@@ -61,6 +63,7 @@ fn step(request: StepRequest, is_sidecar: bool, job: &mut JobSpec) -> Result<Ste
         );
         from_spec_error(step.blame(&SpecError::new(&field, error.message, remedy)))
     })?;
+    job.set_writes_in_minority(job.writes_in_minority() || own.writes_in_minority());
     job.volume_copies.extend(own.volume_copies);
     job.files.extend(own.files.into_iter().map(|file| JobFile {
         step: step.name.clone(),
@@ -158,7 +161,7 @@ pub(crate) fn into_request(
         request.files = files::of_step(&spec.files, &step.name);
         request.secrets = crate::secrets::of_step(&spec.secrets, &step.name);
         request.wait = step.no_wait.then_some(false);
-        copies::into_request(policies, &mut request.volumes);
+        copies::into_request(policies, spec.writes_in_minority(), &mut request.volumes);
         if step.is_sidecar {
             let next_init = spec.group.steps[at..].iter().find(|step| !step.is_sidecar);
             request.before = next_init.map(|init| init.name.clone());

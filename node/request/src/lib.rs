@@ -201,7 +201,7 @@ fn convert(request: JobRequest) -> Result<JobSpec, ApiError> {
         networks,
         engine,
     };
-    let volume_copies = copies::from_request(&mut shared.volumes)?;
+    let (volume_copies, writes_in_minority) = copies::from_request(&mut shared.volumes)?;
     let container = container::from_request(container_fields, &mut shared, vm.is_some())?;
     let cpu = cpu.as_ref().map(|cpu| cpu.cpu_millis("cpu")).transpose()?;
     let memory = shared
@@ -320,6 +320,7 @@ fn convert(request: JobRequest) -> Result<JobSpec, ApiError> {
         key: String::new(),
         original: None,
     };
+    spec.set_writes_in_minority(writes_in_minority);
     spec.sharing.each_node = on == Some(RunsOn::EachNode) && spec.schedule.is_none();
     let reservation = request.clone().unwrap_or_default();
     let sharing = SharingFields {

@@ -47,7 +47,7 @@ pub fn scheduling_request(spec: &JobSpec) -> JobRequest {
     let mut constraints = spec.constraints.clone();
     let implied = spec.implied_constraints().into_iter();
     constraints.extend(implied.filter(|it| !spec.constraints.contains(it)));
-    request_from_spec(&JobSpec {
+    let mut reduced = JobSpec {
         name: spec.name.clone(),
         project: spec.project.clone(),
         class: spec.class_name(),
@@ -72,5 +72,7 @@ pub fn scheduling_request(spec: &JobSpec) -> JobRequest {
         sharing: spec.sharing.clone(),
         batch,
         ..JobSpec::default()
-    })
+    };
+    reduced.set_writes_in_minority(spec.writes_in_minority());
+    request_from_spec(&reduced)
 }

@@ -121,8 +121,8 @@ impl Trial<'_> {
         long_wait("lost_after", wait).or_else(|| {
             Some((
                 Cause::Majority,
-                format!("the copy of its volume {volume} is promoted only if half of all nodes and of the job's owners remain"),
-                "spread the nodes over three zones, so that no zone has more than half of them".to_owned(),
+                format!("the copy of its volume {volume} is promoted only if most members and half of the job's owners remain"),
+                "spread the nodes over three zones, so that each zone has less than half of them".to_owned(),
             ))
         })
     }

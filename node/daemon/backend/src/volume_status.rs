@@ -71,6 +71,7 @@ fn node_volumes(engine: &Engine, on_disk: &BTreeSet<String>) -> NodeVolumes {
             let mut leftover = VolumeLeftover::default();
             (leftover.volume, leftover.name) = (volume.to_owned(), name.to_owned());
             leftover.node = views::node_ref(engine, &engine.gossip().me());
+            leftover.diverged = engine.has_diverged(name);
             leftover
         });
     NodeVolumes {

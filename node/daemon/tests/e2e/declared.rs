@@ -194,10 +194,7 @@ async fn a_service_whose_secret_was_removed_is_not_started() {
         .cli(0, &["secret", "set", "home/key", "--file", &file])
         .await
         .ok();
-    write(
-        &world,
-        &service(&world, "web", 1, "secrets = ['key']"),
-    );
+    write(&world, &service(&world, "web", 1, "secrets = ['key']"));
     world.cli(0, &["apply", "-f", &file]).await.ok();
     world.cli(0, &["down", "home"]).await.ok();
     world.cli(0, &["secret", "rm", "home/key"]).await.ok();

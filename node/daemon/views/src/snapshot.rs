@@ -14,7 +14,7 @@ use starling_gossip::{Gossip, MemberState, SITE_LABEL, is_public};
 use starling_net::{PeerStatus, Route};
 use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_request::scheduling_request;
-use starling_wire::{NodeId, Time};
+use starling_wire::{NodeId, NodeStatic, Time};
 
 /// Maximum round-trip time of a link that gossip has measured as near. A single ping on a busy node may take longer.
 const MAX_NEAR_RTT_MS: f64 = 2.0;
@@ -151,7 +151,7 @@ pub fn assemble(
     silent: &[NodeRef],
 ) -> Snapshot {
     let date = engine.gossip().date_at(now);
-    let mut nodes = nodes(engine.gossip());
+    let mut nodes = nodes(engine);
     let names = Names::of(&nodes);
     let (links, jobs): (Vec<_>, Vec<_>) = parts.into_iter().map(|it| (it.links, it.jobs)).unzip();
     let links = merge_links(links.into_iter().flatten(), &names);
@@ -179,24 +179,37 @@ pub fn assemble(
     }
 }
 
-fn nodes(gossip: &Gossip) -> Vec<SnapshotNode> {
-    let members = gossip.members().filter(|it| it.state != MemberState::Left);
-    let nodes = members.filter_map(|member| {
-        let fixed = member.fixed?;
-        Some(SnapshotNode {
-            name: fixed.name.clone(),
-            id: member.node.to_string(),
-            site: fixed.labels.get(SITE_LABEL).cloned().unwrap_or_default(),
-            platform: fixed.platform.clone(),
-            cpu: fixed.capacity.cpu,
-            memory: fixed.capacity.memory,
-            disk: fixed.capacity.disk,
-            public: is_public(fixed),
-            draining: member.load.draining || fixed.storage_fault.is_some(),
-            down: !member.state.is_live(),
-            labels: fixed.labels.clone(),
-        })
-    });
+fn nodes(engine: &Engine) -> Vec<SnapshotNode> {
+    // Members that are shut down or missing still count for the majority that promotes a copy.
+    let has_copies = engine.volume_copies().next().is_some();
+    let members = engine
+        .gossip()
+        .members()
+        .filter(|it| has_copies || it.state != MemberState::Left);
+    let unknown = NodeStatic::default();
+    let nodes = members
+        .chain(engine.missing_members().filter(|_| has_copies))
+        .filter_map(|member| {
+            let fixed = member
+                .fixed
+                .or_else(|| (!member.state.is_live()).then_some(&unknown))?;
+            Some(SnapshotNode {
+                name: engine
+                    .member_name(&member.node)
+                    .unwrap_or_default()
+                    .to_owned(),
+                id: member.node.to_string(),
+                site: fixed.labels.get(SITE_LABEL).cloned().unwrap_or_default(),
+                platform: fixed.platform.clone(),
+                cpu: fixed.capacity.cpu,
+                memory: fixed.capacity.memory,
+                disk: fixed.capacity.disk,
+                public: is_public(fixed),
+                draining: member.load.draining || fixed.storage_fault.is_some(),
+                down: !member.state.is_live(),
+                labels: fixed.labels.clone(),
+            })
+        });
     let mut nodes: Vec<_> = nodes.collect();
     nodes.sort_by(|a, b| (&a.name, a.down).cmp(&(&b.name, b.down)));
     let mut seen = BTreeSet::new();

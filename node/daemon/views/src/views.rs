@@ -21,10 +21,9 @@ use crate::dates::Dates;
 
 /// A node's ID, with its name if this node has its record.
 pub fn node_ref(engine: &Engine, node: &NodeId) -> NodeRef {
-    let name = engine.gossip().member(node).and_then(|member| member.fixed);
     NodeRef {
         id: node.to_string(),
-        name: name.map(|fixed| fixed.name.clone()).unwrap_or_default(),
+        name: engine.member_name(node).unwrap_or_default().to_owned(),
     }
 }
 
@@ -53,8 +52,11 @@ pub fn address(engine: &Engine, node: &NodeId) -> Option<String> {
 /// The members, sorted by name.
 pub fn nodes(engine: &Engine) -> Vec<NodeView> {
     let gossip = engine.gossip();
-    let members = gossip.members();
-    let views = members.map(|member| node(member, &gossip.me(), gossip.clock_off(&member.node)));
+    let members = gossip.members().chain(engine.missing_members());
+    let views = members.map(|member| NodeView {
+        name: node_ref(engine, &member.node).name,
+        ..node(member, &gossip.me(), gossip.clock_off(&member.node))
+    });
     let mut nodes: Vec<_> = views.collect();
     nodes.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
     nodes

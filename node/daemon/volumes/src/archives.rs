@@ -289,7 +289,10 @@ impl VolumeTransfers {
 
     /// Whether a volume of this kind has files on this node; none if it does not exist.
     async fn has_files(&self, volume: &str, kind: VolumeKind) -> Result<Option<bool>, ApiError> {
-        let check = self.data.check(volume, kind == VolumeKind::Container).await;
+        let check = self
+            .data
+            .check(volume, kind == VolumeKind::Container, None)
+            .await;
         let found = check
             .found
             .map_err(|problem| unavailable(&format!("volume {volume}: {problem}")))?;

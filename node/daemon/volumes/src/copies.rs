@@ -60,7 +60,22 @@ impl VolumeTransfers {
             }
             VolumeEffect::CancelCopy { volume } => return data.cancel(&volume),
             VolumeEffect::Check { volume, in_engine } => {
-                async move { VolumeEvent::Checked(data.check(&volume, in_engine).await) }.boxed()
+                async move { VolumeEvent::Checked(data.check(&volume, in_engine, None).await) }
+                    .boxed()
+            }
+            VolumeEffect::Stamp {
+                volume,
+                in_engine,
+                from,
+                to,
+                ..
+            } => async move {
+                VolumeEvent::Checked(data.check(&volume, in_engine, Some((from, to))).await)
+            }
+            .boxed(),
+            VolumeEffect::Verify { volume, parts, .. } => {
+                tokio::spawn(service.verify(volume, parts, events));
+                return;
             }
             VolumeEffect::Unpack(copies) => async move {
                 let problem = service.unpack_volumes(&copies).await.err();
@@ -82,7 +97,30 @@ impl VolumeTransfers {
         tokio::spawn(async move { events.send(answer.await).await });
     }
 
-    /// Captures a group of volumes, and sends it to one node after the other.
+    async fn verify(
+        self,
+        volume: String,
+        parts: Vec<VolumePart>,
+        events: mpsc::Sender<VolumeEvent>,
+    ) {
+        let mut result = Ok(());
+        for part in &parts {
+            result = result.and(self.complete(&volume, part.content).await);
+        }
+        while !events.is_closed() {
+            if let Ok(to) = self.handle.read(|engine| engine.gossip().me()).await {
+                let copied = result.map(|()| parts);
+                return drop(
+                    events
+                        .send(VolumeEvent::Copied { volume, to, copied })
+                        .await,
+                );
+            }
+            sleep(PROGRESS_INTERVAL).await;
+        }
+    }
+
+    /// Captures a group of volumes, and sends it to all nodes at once, so that none delays another.
     async fn copy_volumes(
         self,
         volumes: Vec<String>,
@@ -100,7 +138,7 @@ impl VolumeTransfers {
             .iter()
             .flat_map(|name| [(name, false), (name, true)])
         {
-            checks.push(self.data.check(volume, in_engine).await);
+            checks.push(self.data.check(volume, in_engine, None).await);
         }
         let _ = events.send(VolumeEvent::Captured(checks)).await;
         let parts = |volume: &String| {
@@ -108,7 +146,7 @@ impl VolumeTransfers {
             let parts = all.flat_map(|(_, parts)| parts).map(|(part, _)| *part);
             parts.collect::<Vec<VolumePart>>()
         };
-        for (to, transfer) in transfers {
+        let send = async |(to, transfer): (NodeId, Progress)| {
             let all = volumes.iter().flat_map(parts).collect();
             let sent = match &captured {
                 Err(problem) => Err(problem.clone()),
@@ -125,7 +163,12 @@ impl VolumeTransfers {
                     .await;
             }
             transfer.end(sent.err());
+        };
+        let mut sends = Vec::new();
+        for transfer in transfers {
+            sends.push(send(transfer));
         }
+        join_all(sends).await;
     }
 
     /// Asks another node to fetch the parts of a volume.

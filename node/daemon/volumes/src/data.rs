@@ -15,7 +15,7 @@ use starling_wire::NodeId;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::dirs::{VolumeDirs, inspect};
+use super::dirs::{NewStamp, VolumeDirs, inspect};
 
 /// Maximum number of files counted for a volume's size. With more, the size is unknown.
 const COUNTED: usize = 20_000;
@@ -116,17 +116,23 @@ impl VolumeData {
     }
 
     /// Inspects the directory or container volume with this name.
-    pub(crate) async fn check(&self, name: &str, in_engine: bool) -> VolumeCheck {
-        let found = timeout(CHECK_TIMEOUT, self.find(name, in_engine)).await;
+    pub(crate) async fn check(&self, name: &str, in_engine: bool, stamp: NewStamp) -> VolumeCheck {
+        let found = timeout(CHECK_TIMEOUT, self.find(name, in_engine, stamp)).await;
         let found = found.unwrap_or_else(|_| Err("the check timed out".to_owned()));
         VolumeCheck::new(name.to_owned(), in_engine, found)
     }
 
-    async fn find(&self, name: &str, in_engine: bool) -> Result<Option<VolumeContent>, String> {
+    async fn find(
+        &self,
+        name: &str,
+        in_engine: bool,
+        stamp: NewStamp,
+    ) -> Result<Option<VolumeContent>, String> {
         if !in_engine {
             let directory = self.directories.path(name);
             return blocking(move || {
-                inspect(&directory).map_err(|error| format!("{}: {error}", directory.display()))
+                inspect(&directory, stamp)
+                    .map_err(|error| format!("{}: {error}", directory.display()))
             })
             .await;
         }
@@ -147,7 +153,7 @@ impl VolumeData {
             .await
             .map_err(|error| error.to_string())?
         {
-            found = blocking(move || Ok(inspect(&directory).ok().flatten())).await?;
+            found = blocking(move || Ok(inspect(&directory, stamp).ok().flatten())).await?;
         }
         // The container runtime's directories may be invisible or unreadable for this daemon.
         Ok(found.or(Some(VolumeContent::new(None, false))))
@@ -165,7 +171,7 @@ impl VolumeData {
 
     /// Whether the directory or container volume exists and may have files.
     pub async fn has_data(&self, name: &str) -> Result<bool, String> {
-        let mut found = vec![self.find(name, false).await?];
+        let mut found = vec![self.find(name, false, None).await?];
         if self
             .executors
             .containers()
@@ -174,7 +180,7 @@ impl VolumeData {
             .map_err(|error| error.to_string())?
             .is_some()
         {
-            found.push(self.find(name, true).await?);
+            found.push(self.find(name, true, None).await?);
         }
         Ok(found.iter().flatten().any(|found| !found.is_empty))
     }
@@ -281,7 +287,7 @@ impl VolumeData {
         archive: BoxStream<'static, io::Result<Vec<u8>>>,
     ) -> Result<(), String> {
         let containers = self.executors.containers();
-        match self.find(name, true).await? {
+        match self.find(name, true, None).await? {
             Some(found) if found.is_empty => containers
                 .delete_volume_soon(name)
                 .await

@@ -10,6 +10,7 @@ use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use starling_content::unpack;
 use starling_engine::VolumeContent;
 use starling_exec::{Launch, PASSABLE, VOLUME_ROOT, user_ids};
+use starling_wire::Time;
 
 /// The prefix of the environment variables that contain their paths.
 const VARIABLE: &str = "STARLING_VOLUME_";
@@ -17,9 +18,14 @@ const VARIABLE: &str = "STARLING_VOLUME_";
 /// The extended attribute of a volume's directory that holds its identity. It is no file, because programs such as
 /// initdb insist on an empty directory, and it survives `cp -a` to another disk.
 const IDENTITY: &str = "user.starling.volume";
+/// The extended attribute that holds the time of the last copy.
+const STAMP: &str = "user.starling.copied";
+
+/// The lowest stamp that is replaced, and the new one.
+pub(crate) type NewStamp = Option<(Option<Time>, Time)>;
 
 /// Inspects a volume's directory, and assigns an identity if it has none. `None` if the directory does not exist.
-pub fn inspect(directory: &Path) -> io::Result<Option<VolumeContent>> {
+pub(crate) fn inspect(directory: &Path, stamp: NewStamp) -> io::Result<Option<VolumeContent>> {
     let mut entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         entries => entries?,
@@ -31,18 +37,28 @@ pub fn inspect(directory: &Path) -> io::Result<Option<VolumeContent>> {
             .is_ok_and(|it| it.file_name() == "lost+found")
     });
     let is_empty = first.transpose()?.is_none();
-    let identity = identity(&File::open(directory)?);
-    Ok(Some(VolumeContent::new(identity, is_empty)))
+    let directory = File::open(directory)?;
+    let mut content = VolumeContent::new(identity(&directory), is_empty);
+    content.stamp = read_number(&directory, STAMP).map(Time);
+    if let Some((from, to)) = stamp
+        && (from..Some(to)).contains(&content.stamp)
+        && fsetxattr(&directory, STAMP, &to.0.to_be_bytes(), XattrFlags::empty()).is_ok()
+        && directory.sync_all().is_ok()
+    {
+        content.stamp = Some(to);
+    }
+    Ok(Some(content))
+}
+
+fn read_number(directory: &File, attribute: &str) -> Option<u64> {
+    let mut bytes = [0; 8];
+    let length = fgetxattr(directory, attribute, &mut bytes).ok()?;
+    (length == bytes.len()).then(|| u64::from_be_bytes(bytes))
 }
 
 /// None if the file system has no extended attributes, or the daemon may not set them.
 fn identity(directory: &File) -> Option<u64> {
-    let read = || {
-        let mut bytes = [0; 8];
-        let length = fgetxattr(directory, IDENTITY, &mut bytes).ok()?;
-        (length == bytes.len()).then(|| u64::from_be_bytes(bytes))
-    };
-    read().or_else(|| {
+    read_number(directory, IDENTITY).or_else(|| {
         let new = rand::TryRng::try_next_u64(&mut rand::rngs::SysRng).ok()?;
         fsetxattr(directory, IDENTITY, &new.to_be_bytes(), XattrFlags::CREATE).ok()?;
         // It must be on disk before the engine records it.
@@ -256,9 +272,9 @@ mod tests {
     fn a_directory_keeps_its_identity_until_it_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let directory = dir.path().join("db");
-        assert_eq!(inspect(&directory).unwrap(), None);
+        assert_eq!(inspect(&directory, None).unwrap(), None);
         fs::create_dir_all(directory.join("lost+found")).unwrap();
-        let first = inspect(&directory).unwrap().unwrap();
+        let first = inspect(&directory, None).unwrap().unwrap();
         assert!(first.is_empty);
         assert_eq!(
             fs::read_dir(&directory).unwrap().count(),
@@ -266,11 +282,22 @@ mod tests {
             "a marker file"
         );
         fs::write(directory.join("rows"), "x").unwrap();
-        let filled = inspect(&directory).unwrap().unwrap();
-        assert_eq!(filled, VolumeContent::new(first.identity, false));
+        for (from, to, expected) in [
+            (None, 5, 5),
+            (Some(6), 7, 5),
+            (Some(5), 4, 5),
+            (Some(5), 8, 8),
+        ] {
+            let found = inspect(&directory, Some((from.map(Time), Time(to))))
+                .unwrap()
+                .unwrap();
+            assert_eq!(found.stamp, found.identity.map(|_| Time(expected)));
+        }
+        let filled = inspect(&directory, None).unwrap().unwrap();
+        assert_eq!((filled.identity, filled.is_empty), (first.identity, false));
         fs::remove_dir_all(&directory).unwrap();
         fs::create_dir(&directory).unwrap();
-        let second = inspect(&directory).unwrap().unwrap();
+        let second = inspect(&directory, None).unwrap().unwrap();
         assert!(first.identity.is_none() || second.identity != first.identity);
     }
 

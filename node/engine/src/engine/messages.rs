@@ -203,6 +203,10 @@ impl Engine {
                 scout::on_find_victims(from, request, (&demand, tasks), &own, &mut ctx);
             }
             SharingMessage::Usage(entry, report) => self.on_usage(from, (entry, report), now, fx),
+            SharingMessage::Quorum(message) => {
+                self.members.on_contact(from, &mut fx.saves);
+                self.volume_manager(now, fx).quorum_message(from, message);
+            }
             SharingMessage::Declared(message) => self.declared_message(from, message, now, fx),
             SharingMessage::Projects(entries) => self.merge_projects(from, &entries, now, fx),
             SharingMessage::ProjectsSum(sum, is_reply) => {

@@ -150,6 +150,8 @@ impl<'a> Screen<'a> {
             SharingMessage::Holds(holds) => {
                 holds.retain(|hold| hold.tasks == 0 || self.ownership(hold.job).is_some());
             }
+            // Every member has a vote. The handler compares the sender of a claim with the volume's home.
+            SharingMessage::Quorum(_) => {}
             SharingMessage::Declared(message) => return self.admit_declared(message),
             SharingMessage::Usage(entry, _) => return self.admit_project(entry),
             SharingMessage::Projects(all) => all.retain_mut(|entry| self.admit_project(entry)),

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use starling_gossip::MemberState;
+use starling_gossip::{Member, MemberState};
 use starling_wire::jobs::JobMessage;
 use starling_wire::removals::{Removal, RemovalMessage};
 use starling_wire::{NodeId, SpecError, Time};
@@ -11,6 +11,7 @@ use starling_wire::{NodeId, SpecError, Time};
 use super::Engine;
 use super::tables::Kind;
 use crate::effect::{CommandError, Effects, Reply};
+use crate::members::DISCOVERY_TIME;
 use crate::projects::checksum;
 use crate::saved;
 use crate::table::{Row, Table};
@@ -41,6 +42,24 @@ impl Removals {
 }
 
 impl Engine {
+    /// The members that this node has not seen since its start, although it has had time to find them.
+    #[doc(hidden)]
+    pub fn missing_members(&self) -> impl Iterator<Item = Member<'_>> {
+        let unseen: Vec<_> = self.members.unseen(&self.gossip).collect();
+        let is_linked = unseen.len() + self.gossip.member_count() <= self.config.gossip.link_limit;
+        let has_searched = is_linked || self.gossip.is_complete();
+        unseen
+            .into_iter()
+            .filter(move |it| has_searched && self.gossip.now().since(it.since) >= DISCOVERY_TIME)
+    }
+
+    /// The name of a member, also if it is missing.
+    #[doc(hidden)]
+    pub fn member_name(&self, node: &NodeId) -> Option<&str> {
+        let stored = self.members.fixed(node, &self.gossip).map(|it| &*it.name);
+        stored.or_else(|| self.gossip.roster().member(node).map(|it| &*it.name))
+    }
+
     pub(super) fn restore_removals(&mut self, entries: Vec<Removal>, now: Time, fx: &mut Effects) {
         for entry in entries {
             if self.removals.merge(entry) && entry.is_removed {

@@ -23,7 +23,7 @@ pub(super) fn zone<'a>(node: &NodeId, ctx: &Ctx<'a>) -> Option<&'a str> {
     let fixed = if *node == ctx.me {
         Some(gossip.my_fixed())
     } else {
-        gossip.member(node).and_then(|member| member.fixed)
+        ctx.members.fixed(node, gossip)
     };
     fixed
         .and_then(|fixed| fixed.labels.get(ZONE))

@@ -8,10 +8,13 @@ use crate::volumes::Volumes;
 use crate::volumes::copies::Older;
 use crate::volumes::data::Record;
 use crate::volumes::groups::Usage;
+use crate::volumes::quorum::Grant;
 
 const RECORD: &[u8] = b"x/d/";
 const USAGE: &[u8] = b"x/u/";
 const OLDER: &[u8] = b"x/o/";
+const GRANT: &[u8] = b"x/p/";
+const DIVERGED: &[u8] = b"x/w/";
 const HANDOVER_KEY: &[u8] = b"x/h/";
 
 impl Saved {
@@ -35,6 +38,11 @@ impl Saved {
                     let older = value_of(value, "older copy of a volume")?;
                     volumes.copies.older.insert(name()?, older);
                 }
+                GRANT => {
+                    let grant = value_of(value, "grant to the home of a volume")?;
+                    volumes.quorum.grants.insert(name()?, grant);
+                }
+                DIVERGED => drop(local.diverged.insert(name()?)),
                 HANDOVER_KEY => local.hands_over = true,
                 _ => {}
             }
@@ -61,6 +69,14 @@ pub(crate) fn save_usage(job: &str, usage: Option<&Usage>) -> Save {
 
 pub(crate) fn save_older(volume: &str, older: Option<&Older>) -> Save {
     row(OLDER, volume, older)
+}
+
+pub(crate) fn save_grant(volume: &str, grant: Option<&Grant>) -> Save {
+    row(GRANT, volume, grant)
+}
+
+pub(crate) fn save_diverged(leftover: &str, on: bool) -> Save {
+    row(DIVERGED, leftover, on.then_some(&true))
 }
 
 pub(crate) fn save_hands_over(on: bool) -> Save {

@@ -35,6 +35,9 @@ pub(crate) struct VolumeCopies {
     pub(crate) failovers: u64,
     /// Homes that are unreachable, and since when.
     pub(crate) absent: BTreeMap<NodeId, Time>,
+    /// When this node last verified its copy of each volume, and that copy's `taken`.
+    pub(crate) verified: BTreeMap<String, (Time, Time)>,
+    pub(crate) verifying: Option<VolumeCopy>,
 }
 
 /// The previous generation of a copy.
@@ -135,6 +138,8 @@ pub(crate) struct Promotion {
     pub(crate) was_invalid: Option<Vec<bool>>,
     /// Whether it is completed even if the lost home returns.
     pub(crate) is_committed: bool,
+    /// Since when it is unpacked, and waits for the final vote.
+    pub(crate) unpacked: Option<Time>,
 }
 
 impl Promotion {
@@ -144,6 +149,7 @@ impl Promotion {
             cause,
             was_invalid: None,
             is_committed: false,
+            unpacked: None,
         }
     }
 

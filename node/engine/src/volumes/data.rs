@@ -1,10 +1,11 @@
 //! The state of the volume data on this node's disk: its identity, whether a copy has all writes, and its faults. None
 //! of it is replicated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use starling_wire::{JobSpec, Time};
+use starling_wire::quorum::MAX_USAGE_BYTES;
+use starling_wire::{JobSpec, NodeId, Time, VolumeCopy, codec};
 
 use crate::effect::Save;
 use crate::input::{VolumeCheck, VolumeContent};
@@ -13,6 +14,8 @@ use crate::volumes::groups::Usage;
 
 /// Maximum number of jobs whose usage is remembered.
 const MAX_USAGES: usize = 4_096;
+/// Maximum number of leftovers that are remembered as diverged.
+const MAX_DIVERGED: usize = 256;
 
 /// The stored state of the data of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +39,27 @@ pub(crate) struct Record {
     /// The directory for processes and the container runtime's volume, each if tasks have used it.
     #[serde(rename = "s")]
     pub(crate) seen: [Option<Seen>; 2],
+    /// The data is at least as new as the copy of this time. Earlier versions did not record it.
+    #[serde(rename = "a", skip_serializing_if = "Option::is_none")]
+    pub(crate) taken: Option<Time>,
+    /// Tasks need a lease. After an upgrade or a user's override, that begins with the first one.
+    #[serde(rename = "l", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_leased: bool,
+    /// The executor may have an expiry for the tasks.
+    #[serde(rename = "d", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_deadline: bool,
+    /// The executor stops all tasks at the lease's end, also without the daemon.
+    #[serde(rename = "f", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_enforced: bool,
+    /// Other nodes name this one as the home, so an absent volume is lost and not new.
+    #[serde(rename = "x", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) must_exist: bool,
+    /// This node became the home for a task that has not started yet.
+    #[serde(rename = "b", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unborn: bool,
+    /// The data has more writes outside the copies than the policy allows.
+    #[serde(rename = "v", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_diverged: bool,
 }
 
 /// The result of the last successful check.
@@ -48,6 +72,8 @@ pub(crate) struct Seen {
     pub(crate) has_data: bool,
     #[serde(rename = "i")]
     pub(crate) identity: Option<u64>,
+    #[serde(rename = "s", skip_serializing_if = "Option::is_none")]
+    pub(crate) stamp: Option<Time>,
 }
 
 /// Why the data on the home cannot be used.
@@ -57,6 +83,8 @@ pub(crate) enum Fault {
     Empty,
     /// Other data is in its place. It may be newer than the copies, so only a user can decide.
     Replaced,
+    /// A copy has later writes.
+    Outdated,
     /// A copy was being restored when the daemon ended.
     Incomplete,
 }
@@ -67,6 +95,7 @@ impl Fault {
             Self::Missing => "its data is missing",
             Self::Empty => "it is empty, but had data",
             Self::Replaced => "its data was replaced by other data",
+            Self::Outdated => "its data is older than its newest copy",
             Self::Incomplete => "a copy was only partly restored",
         }
     }
@@ -93,13 +122,15 @@ impl Seen {
         if found.is_empty && (is_other || (self.has_data && !was_used)) {
             return Err(Fault::Empty);
         }
-        if is_other && has_copies {
+        let is_earlier = found.identity.is_some() && found.stamp < self.stamp;
+        if (is_other || is_earlier) && has_copies {
             return Err(Fault::Replaced);
         }
         Ok(Self {
             exists: true,
             has_data: !found.is_empty,
             identity: found.identity.or(self.identity),
+            stamp: found.identity.map_or(self.stamp, |_| found.stamp),
         })
     }
 }
@@ -116,6 +147,8 @@ pub(crate) struct Checks {
     pub(crate) fault: Option<Fault>,
     /// A task has run since the last check.
     pub(crate) was_used: bool,
+    /// The last stamp that was requested. Some file systems cannot store it.
+    pub(crate) stamped: Option<Time>,
 }
 
 /// One volume on this node.
@@ -137,6 +170,13 @@ pub(crate) struct LocalVolume {
     pub(crate) retry: Time,
     /// A final copy has failed since the last task ended: a node that leaves does not wait for a retry.
     pub(crate) final_failed: bool,
+    /// The nodes to which a copy has failed, and when it is retried.
+    pub(crate) failed_holders: BTreeMap<NodeId, Time>,
+    /// The data was chosen since the daemon's start, so no copy outranks it.
+    pub(crate) is_current: bool,
+    pub(crate) is_outdated: bool,
+    /// A task has used the data since the daemon's start.
+    pub(crate) was_written: bool,
 }
 
 impl LocalVolume {
@@ -144,7 +184,33 @@ impl LocalVolume {
     pub(crate) fn fault(&self) -> Option<Fault> {
         self.record.term?;
         let checked = self.checks.iter().find_map(|checks| checks.fault);
-        checked.or_else(|| self.record.invalid.then_some(Fault::Incomplete))
+        let outdated = (self.is_outdated && checked.is_none_or(|it| it == Fault::Replaced))
+            .then_some(Fault::Outdated);
+        outdated
+            .or(checked)
+            .or_else(|| self.record.invalid.then_some(Fault::Incomplete))
+    }
+
+    /// Decides whether the data is outdated. If only the record is, a check finds a later stamp.
+    pub(crate) fn compare_with(&mut self, newest: Option<&VolumeCopy>) {
+        let taken = Some(newest.map(|it| it.taken).unwrap_or_default());
+        if self.is_current || self.record.taken.is_none() {
+            self.record.taken = self.record.taken.max(taken);
+        }
+        self.is_outdated = self.record.taken < taken;
+        for part in newest
+            .filter(|_| self.is_outdated)
+            .iter()
+            .flat_map(|it| &it.parts)
+        {
+            let form = usize::from(part.in_engine);
+            self.record.seen[form].get_or_insert_with(|| Seen {
+                exists: true,
+                ..Seen::default()
+            });
+            self.is_outdated &=
+                self.checks[form].last.is_some() && self.checks[form].error.is_none();
+        }
     }
 
     /// Applies the result of a check that began at `begun`.
@@ -159,6 +225,8 @@ impl LocalVolume {
         let compared = seen.compare(found, checks.was_used, has_copies);
         checks.fault = compared.err();
         *seen = compared.unwrap_or(*seen);
+        self.record.taken = self.record.taken.max(seen.stamp);
+        self.record.is_unborn &= !seen.has_data;
         checks.was_used &= compared.is_ok() && (self.in_use || begun < self.idle_since);
     }
 
@@ -170,7 +238,7 @@ impl LocalVolume {
         if self.record.copied.take().is_some() || self.record.written == Time::ZERO {
             self.record.written = date;
         }
-        (self.in_use, self.final_failed) = (true, false);
+        (self.in_use, self.was_written, self.final_failed) = (true, true, false);
     }
 
     /// Accepts the current content on disk as the volume's data, which then needs a copy.
@@ -183,7 +251,15 @@ impl LocalVolume {
                 ..Checks::default()
             };
         }
-        self.record.invalid = false;
+        (
+            self.record.invalid,
+            self.record.must_exist,
+            self.record.has_diverged,
+            self.record.is_unborn,
+        ) = (false, false, false, false);
+        (self.is_outdated, self.was_written) = (false, false);
+        self.record.taken.get_or_insert_default();
+        self.failed_holders.clear();
         (self.record.written, self.record.copied) = (date, None);
         (self.error, self.retry) = (None, Time::ZERO);
         (self.is_urgent, self.final_failed) = (true, false);
@@ -197,6 +273,8 @@ pub(crate) struct LocalVolumes {
     pub(crate) usages: BTreeMap<String, Usage>,
     /// The node drains with a deadline: idle volumes with copies move to other nodes.
     pub(crate) hands_over: bool,
+    /// The names of leftovers with writes that a failover should not have lost.
+    pub(crate) diverged: BTreeSet<String>,
 }
 
 impl LocalVolumes {
@@ -224,6 +302,51 @@ impl LocalVolumes {
     pub(crate) fn is_home(&self, name: &str) -> bool {
         let volume = self.all.get(name);
         volume.is_some_and(|volume| volume.record.term.is_some())
+    }
+
+    pub(crate) fn is_current(&self, name: &str) -> bool {
+        self.all.get(name).is_some_and(|it| it.is_current)
+    }
+
+    pub(crate) fn note_diverged(&mut self, leftover: String, saves: &mut Vec<Save>) {
+        if self.diverged.len() >= MAX_DIVERGED {
+            saves.extend(
+                self.diverged
+                    .pop_first()
+                    .map(|it| rows::save_diverged(&it, false)),
+            );
+        }
+        saves.push(rows::save_diverged(&leftover, true));
+        self.diverged.insert(leftover);
+    }
+
+    /// The usages of a volume for other nodes, without commands. Those without a policy are dropped first to fit a message.
+    pub(crate) fn encode_usages(&self, name: &str) -> Vec<u8> {
+        let own = self.usages.iter().filter(|it| it.1.volumes.contains(name));
+        let mut usages: Vec<_> = own.map(|(key, usage)| (key, usage.clone())).collect();
+        usages.sort_by_key(|it| it.1.policies.is_empty());
+        usages
+            .iter_mut()
+            .flat_map(|it| it.1.policies.values_mut())
+            .for_each(|it| it.before.clear());
+        loop {
+            let bytes = codec::encode(&usages);
+            if bytes.len() <= MAX_USAGE_BYTES {
+                return bytes;
+            }
+            usages.truncate(usages.len() / 2);
+        }
+    }
+
+    /// Takes over the result of a previous home's [`Self::encode_usages`].
+    pub(crate) fn adopt_usages(&mut self, bytes: &[u8], saves: &mut Vec<Save>) {
+        let usages = codec::decode_shared::<Vec<(String, Usage)>>(bytes, MAX_USAGE_BYTES);
+        for (key, usage) in usages.unwrap_or_default() {
+            if self.usages.len() < MAX_USAGES && !self.usages.contains_key(&key) {
+                saves.push(rows::save_usage(&key, Some(&usage)));
+                self.usages.insert(key, usage);
+            }
+        }
     }
 
     /// Remembers how a job uses volumes. That replaces the usage of its earlier version, also under another name.
@@ -269,6 +392,7 @@ mod tests {
     #[test]
     fn lost_data_is_distinguished_from_data_that_a_task_has_deleted() {
         let seen = Seen {
+            stamp: None,
             exists: true,
             has_data: true,
             identity: Some(1),

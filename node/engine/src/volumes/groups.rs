@@ -27,6 +27,9 @@ pub(crate) struct Usage {
     /// The size of a task. Earlier versions did not record it.
     #[serde(rename = "s", skip_serializing_if = "Option::is_none")]
     size: Option<Resources>,
+    /// Whether its tasks keep running in a minority.
+    #[serde(rename = "k", skip_serializing_if = "std::ops::Not::not")]
+    runs_in_minority: bool,
 }
 
 impl Usage {
@@ -47,9 +50,22 @@ impl Usage {
             policies: spec.volume_copies.clone(),
             constraints,
             pinned,
+            runs_in_minority: spec.writes_in_minority(),
             size: Some(least_need_of(spec).resources).filter(|it| *it != Resources::default()),
         };
         (key, usage)
+    }
+
+    /// The time after which the job's owner replaces the home, if the home must stop the tasks before that.
+    pub(crate) fn lease(&self) -> Option<Duration> {
+        let longest = self
+            .policies
+            .values()
+            .filter_map(|it| it.lost_after_ms)
+            .max();
+        longest
+            .filter(|_| !self.pinned && !self.runs_in_minority)
+            .map(Duration::from_millis)
     }
 
     /// Whether a job's usage matters after its tasks have ended. A one-off job without copies leaves no trace.
@@ -77,6 +93,8 @@ pub(crate) struct Group {
     pub(crate) is_movable: bool,
     /// Whether a copy is promoted without a user's command when the home is lost.
     pub(crate) fails_over: bool,
+    /// The shortest [`Usage::lease`].
+    pub(crate) lease: Option<Duration>,
 }
 
 impl Group {
@@ -134,6 +152,7 @@ fn group(names: &BTreeSet<&str>, usages: &[&Usage]) -> Option<Group> {
             .fold(Resources::default(), |most, it| most.plus(&it.minus(&most))),
         constraints: copying.flat_map(|u| u.constraints.clone()).collect(),
         is_movable: volumes.len() == names.len() && usages.iter().all(|usage| !usage.pinned),
+        lease: usages.iter().filter_map(|it| it.lease()).min(),
         fails_over,
         volumes,
     })

@@ -1,11 +1,15 @@
 //! The maintenance of volumes, and changes of their homes.
 
+mod age;
 mod checks;
 mod copies;
+mod leases;
 mod moves;
 mod promotion;
 #[cfg(test)]
 mod tests;
+mod verify;
+mod votes;
 
 use std::collections::btree_map::Values;
 use std::time::Duration;
@@ -77,6 +81,7 @@ impl Manager<'_> {
         self.volumes.restore(homes);
         self.volumes.copies.restore(copies);
         self.adopt_unrecorded_volumes();
+        self.compare_with_copies();
         // These tasks kept running or exited while the daemon was down.
         let survivors = self.host.specs_of_surviving_tasks();
         // A task that only waited for its lease has created nothing.
@@ -90,7 +95,7 @@ impl Manager<'_> {
         let hosted = self
             .host
             .hosted()
-            .filter(|job| job.spec.is_some_and(|it| may_have_started(it)));
+            .filter(|job| job.spec.is_some_and(may_have_started));
         for job in hosted.map(|job| job.job).collect::<Vec<_>>() {
             self.settle_volumes(job, false);
         }
@@ -113,10 +118,15 @@ impl Manager<'_> {
             return;
         }
         self.volumes.next = None;
-        self.release_starts(&self.host.volume_users());
+        self.compare_with_copies();
         let users = self.host.volume_users();
+        self.confirm_volumes(&users);
+        self.release_starts(&users);
+        let users = self.host.volume_users();
+        self.release_unused_homes();
         self.check_volumes(&users);
         self.restore_lost_volumes();
+        self.continue_failovers();
         self.begin_promotions(&users);
         self.evict_misplaced_tasks(&users);
         let groups = self.volumes.groups();
@@ -129,6 +139,7 @@ impl Manager<'_> {
         let has_copies = !groups.is_empty() || !self.volumes.copies.is_empty();
         if has_copies {
             self.replace_homes();
+            self.verify_copies();
         }
         let me = self.gossip.me();
         self.volumes.copies.expire(me, now, &mut self.ctx.fx.saves);
@@ -158,6 +169,9 @@ impl Manager<'_> {
         match event {
             VolumeEvent::Checked(check) => self.volume_checked(check),
             VolumeEvent::Captured(checks) => self.volumes_captured(checks),
+            VolumeEvent::Copied { to, copied, .. } if to == self.ctx.me => {
+                self.copy_verified(copied.err())
+            }
             VolumeEvent::Copied { volume, to, copied } => {
                 self.volume_copied(&volume, to, copied);
             }
@@ -174,6 +188,11 @@ impl Manager<'_> {
     pub(crate) fn use_volumes(&mut self, task: TaskId) {
         self.settle_volumes(task.job, true);
         let spec = self.host.spec(&task.job);
+        for name in spec.iter().flat_map(|it| it.kept_volumes()) {
+            if self.volumes.local.is_home(name) {
+                self.update(name, |volume| volume.record.is_unborn = false);
+            }
+        }
         let home = spec.and_then(|spec| self.volumes.elsewhere(&spec, self.gossip.me()).cloned());
         if let Some(home) = home {
             let (_, host, mut ctx) = self.split();
@@ -205,7 +224,32 @@ impl Manager<'_> {
         self.volumes.local.note_usage(&spec, &mut self.ctx.fx.saves);
     }
 
-    /// Forgets a volume's home, on a user's request.
+    /// Gives up the volumes whose first task has failed to start, so that it can try another node.
+    fn release_unused_homes(&mut self) {
+        let unborn = self.volumes.local.all.iter().filter(|(name, volume)| {
+            let mut forms = volume.record.seen.iter().zip(&volume.checks);
+            volume.record.is_unborn
+                && volume.record.term.is_some()
+                && !volume.in_use
+                && self.host.user_of(name).is_none()
+                && forms.all(|(seen, checks)| {
+                    seen.is_none()
+                        || (checks.last >= Some(volume.idle_since) && checks.error.is_none())
+                })
+                && self
+                    .volumes
+                    .quorum
+                    .confirmations
+                    .get(*name)
+                    .is_some_and(|it| it.is_unanimous)
+                && self.volumes.copies_of(name).next().is_none()
+        });
+        for name in unborn.map(|it| it.0.clone()).collect::<Vec<_>>() {
+            self.forget_volume(&name);
+        }
+    }
+
+    /// Forgets a volume's home.
     pub(crate) fn forget_volume(&mut self, name: &str) {
         let news = self.volumes.forget(name);
         self.spread_volumes(news.into_iter().collect(), None);
@@ -244,6 +288,12 @@ impl Manager<'_> {
         let me = self.gossip.me();
         let mut left = Vec::new();
         homes.retain(|home| {
+            if home.node != Some(me)
+                && let Some(volume) = self.volumes.local.all.get_mut(&home.volume)
+            {
+                // The copies of a rival in the same term show nothing about this disk.
+                volume.is_current |= volume.record.term == Some(home.term);
+            }
             if self.volumes.is_replaced_by(home, me) {
                 left.push(home.volume.clone());
             }
@@ -269,7 +319,8 @@ impl Manager<'_> {
             .extend(news.iter().map(saved::save_volume));
         let dropped = self.volumes.copies.take_dropped().into_iter();
         self.ctx.fx.saves.extend(dropped.map(saved::forget_copy));
-        self.follow_homes(&news);
+        self.follow_homes(&news, from.is_some());
+        news.iter().for_each(|home| self.end_grant(home));
         let (owner, _, mut ctx) = self.split();
         owner.homes_changed(&news, &mut ctx);
         self.split().2.push_rows(&news, from);

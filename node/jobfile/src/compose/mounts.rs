@@ -14,7 +14,7 @@ use super::read::{boolean, bytes, external, items, options, scalar, unknown};
 use super::yaml::{Fault, Node, Value};
 
 /// The top-level volumes by key: the name in the container runtime or the host path, and the copy policy.
-pub(super) type Volumes<'a> = BTreeMap<&'a str, (String, Option<CopyPolicy>)>;
+pub(super) type Volumes<'a> = BTreeMap<&'a str, (String, Option<(CopyPolicy, bool)>)>;
 
 /// An entry of a service's `volumes`.
 #[derive(Debug, Default)]
@@ -116,7 +116,7 @@ fn add(job: &mut JobRequest, mut mount: Mount, volumes: &Volumes<'_>) -> Result<
     };
     let volume = format!("{source}:{target}{}", joined(&options));
     job.volumes.push(match copies {
-        Some(copies) => copies.join(&volume),
+        Some((copies, keeps)) => copies.join_all(&volume, *keeps),
         None => volume,
     });
     Ok(())
@@ -305,8 +305,8 @@ pub(super) fn declared<'a>(
     volumes
 }
 
-/// Returns the copy policy in a top-level volume's `x-starling` section, if any.
-fn copies(node: &Node) -> Result<Option<CopyPolicy>, Fault> {
+/// Returns the copy policy in a top-level volume's `x-starling` section, if any, and whether it has `partition: keep`.
+fn copies(node: &Node) -> Result<Option<(CopyPolicy, bool)>, Fault> {
     let Some(section) = node.get("x-starling") else {
         return Ok(None);
     };
@@ -314,15 +314,17 @@ fn copies(node: &Node) -> Result<Option<CopyPolicy>, Fault> {
     for (key, node) in options(section, "`x-starling`")? {
         let text = scalar(node)?;
         match key.text.as_str() {
-            "copies" | "every" | "lost_after" => words.push(format!("{}={text}", key.text)),
+            "copies" | "every" | "lost_after" | "partition" => {
+                words.push(format!("{}={text}", key.text))
+            }
             "before" => before = format!("before={text}"),
             other => return Err(unknown(key, node, &format!("volumes.x-starling.{other}"))),
         }
     }
     words.extend(Some(before).filter(|before| !before.is_empty()));
-    let policy = CopyPolicy::split(&format!("volume:{}", words.join(",")));
+    let policy = CopyPolicy::parse(&format!("volume:{}", words.join(",")));
     let policy = policy.map_err(|error| Fault::new(section.line, error.to_string()))?;
-    Ok(policy.1)
+    Ok(policy.1.zip(Some(policy.2)))
 }
 
 /// Returns the host directory that the `local` driver's options bind. Returns `Some(None)` if the options bind nothing,

@@ -43,6 +43,7 @@ pub struct VolumeDir {
     pub written: Option<Time>,
     /// None until it is first checked.
     pub identity: Option<u64>,
+    stamp: Option<Time>,
     in_engine: bool,
 }
 
@@ -51,6 +52,7 @@ impl VolumeDir {
         Self {
             written: Some(Time::ZERO),
             identity: None,
+            stamp: None,
             in_engine,
         }
     }
@@ -74,7 +76,9 @@ impl Volumes {
         let dir = self.disk.get_mut(name).filter(|f| f.in_engine == in_engine);
         let found = dir.map(|dir| {
             let identity = *dir.identity.get_or_insert(self.made);
-            VolumeContent::new(Some(identity), dir.written.is_none())
+            let mut content = VolumeContent::new(Some(identity), dir.written.is_none());
+            content.stamp = dir.stamp;
+            content
         });
         VolumeCheck::new(name.to_owned(), in_engine, Ok(found))
     }

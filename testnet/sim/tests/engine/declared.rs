@@ -12,11 +12,11 @@ use starling_wire::{After, Condition, Digest, JobFile, JobSpec, NodeId, Schedule
 
 use crate::common::{ask, plain_service, running};
 
-const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
 /// The size of the clusters that get small views.
 const PARTIAL: usize = 150;
 
-fn cluster(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
+pub(crate) fn cluster(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
     let mut options = Options::new(nodes);
     if nodes > 64 {
         options.acquaintances = 16;
@@ -82,7 +82,7 @@ fn versions(world: &World) -> Vec<String> {
     all
 }
 
-fn others(nodes: &[NodeId], some: &[NodeId]) -> Vec<NodeId> {
+pub(crate) fn others(nodes: &[NodeId], some: &[NodeId]) -> Vec<NodeId> {
     nodes
         .iter()
         .copied()

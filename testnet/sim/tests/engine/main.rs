@@ -44,5 +44,6 @@ mod tables;
 mod targets;
 mod updates;
 mod volume_copies;
+mod volume_leases;
 mod volume_safety;
 mod volumes;

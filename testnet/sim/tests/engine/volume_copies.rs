@@ -213,7 +213,8 @@ fn without_lost_after_the_task_waits_for_the_home() {
 fn a_returning_home_yields_and_retains_its_data() {
     for seed in 0..16 {
         let (mut world, nodes) = world(seed, 4);
-        let spec = service(10 * SECOND, Some(20 * SECOND));
+        let mut spec = service(10 * SECOND, Some(20 * SECOND));
+        spec.set_writes_in_minority(true);
         let (job, home) = start(&mut world, nodes[0], spec);
         let others: Vec<NodeId> = nodes.iter().copied().filter(|node| *node != home).collect();
         // The partitioned home keeps running, and the other side starts from the copy.

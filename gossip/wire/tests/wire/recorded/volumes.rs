@@ -1,10 +1,11 @@
-//! Copies of volumes (version 4 of the messages), their handover and lost data (version 7).
+//! Copies of volumes (version 4 of the messages), their handover and lost data (version 7), leases and votes (version 12).
 
 use std::sync::Arc;
 
 use starling_wire::jobs::JobMessage;
+use starling_wire::quorum::{HomeClaim, QuorumMessage};
 use starling_wire::{
-    Container, CopyPolicy, Digest, JobSpec, StaticHash, Time, VolumeCopy, VolumePart,
+    Container, CopyPolicy, Digest, JobSpec, StaticHash, Time, VolumeCopy, VolumeHome, VolumePart,
 };
 
 use super::{node, task};
@@ -59,8 +60,33 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         volume: "web-data".into(),
         reason: "its data is missing".into(),
     };
+    let home = VolumeHome {
+        volume: "web-data".into(),
+        term: 1,
+        node: Some(node(4)),
+        host: "pi".into(),
+    };
+    let claims = vec![HomeClaim {
+        home: home.clone(),
+        taken: copy.taken,
+        lease_ms: 8_000,
+        usages: Some(vec![0x80].into()),
+    }];
     vec![
         ("claim-copied", claim),
+        (
+            "quorum-confirm",
+            QuorumMessage::Confirm(Time(7), claims).into(),
+        ),
+        (
+            "quorum-confirmed",
+            QuorumMessage::Confirmed(Time(7), vec![("web-data".into(), 1)]).into(),
+        ),
+        (
+            "quorum-poll",
+            QuorumMessage::Poll(Time(8), home.clone()).into(),
+        ),
+        ("quorum-vote", QuorumMessage::Vote(Time(8), home).into()),
         ("give-volumes", JobMessage::GiveVolumes(vec![copy.clone()])),
         ("volume-unavailable", unavailable),
         (

@@ -40,7 +40,11 @@ pub(super) struct Snapshot {
 /// volumes and jobs still refer to it.
 pub fn known_nodes(engine: &Engine) -> (Vec<NodeRef>, Vec<NodeRef>) {
     let gossip = engine.gossip();
-    let mut gone: BTreeSet<NodeId> = gossip.members().map(|member| member.node).collect();
+    let mut gone: BTreeSet<NodeId> = gossip
+        .members()
+        .chain(engine.missing_members())
+        .map(|member| member.node)
+        .collect();
     let away = engine.cuts().flat_map(|record| &record.away);
     gone.extend(
         away.filter(|(_, back)| back.is_none())

@@ -26,11 +26,15 @@ impl Screen<'_> {
     fn speaks_for(&self, volume: &str) -> bool {
         let home = self.volumes.confirmed(volume).and_then(|home| home.node);
         let state = home.and_then(|node| self.gossip.state(&node));
+        home == Some(self.from)
+            || (!state.is_some_and(MemberState::is_live) && self.owns_user_of(volume))
+    }
+
+    fn owns_user_of(&self, volume: &str) -> bool {
         let is_user = |job: &Job| {
             job.owners.contains(&self.from) && job.spec.kept_volumes().any(|name| name == volume)
         };
-        home == Some(self.from)
-            || (!state.is_some_and(MemberState::is_live) && self.owner.jobs().values().any(is_user))
+        self.owner.jobs().values().any(is_user)
     }
 
     /// A home may name its successor. A worker may name itself if it has a copy, or owns or hosts a job with the volume.
@@ -43,9 +47,13 @@ impl Screen<'_> {
             || (home.node == Some(from) && (has_copy || uses.any(|proof| self.is_valid(proof))))
     }
 
-    /// The home publishes copies. A holder may withdraw its own.
+    /// The home publishes copies. A holder may withdraw its own, and name it to a home whose disk was restored.
     pub(super) fn may_publish(&self, copy: &VolumeCopy) -> bool {
-        self.speaks_for(&copy.volume) || (copy.node == self.from && copy.parts.is_empty())
+        let is_reminder = self.volumes.home(&copy.volume) == Some(self.gossip.me())
+            && !self.volumes.local.is_current(&copy.volume)
+            && (self.volumes.has_copy(&copy.volume, self.from) || self.owns_user_of(&copy.volume));
+        self.speaks_for(&copy.volume)
+            || (copy.node == self.from && (copy.parts.is_empty() || is_reminder))
     }
 
     /// The owner of a job may replace its project's ledger, unless that is a live admin. Settings are never taken.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_gossip::is_metered;
+use starling_gossip::{MemberState, is_metered};
 use starling_placement::Decision;
 use starling_wire::ids::rendezvous;
 use starling_wire::job::Partition;
@@ -83,8 +83,11 @@ fn service_of(job: &Job) -> u64 {
 /// The first grantors of a declared service. Dead members count, so that both sides of a partition choose the same.
 pub(in crate::owner) fn choose_grantors(spec: &JobSpec, ctx: &Ctx<'_>) -> Vec<NodeId> {
     let (gossip, key) = (ctx.gossip, short_hash(&name_of(spec).0));
-    let members = gossip.members().filter(|it| {
-        !gossip.has_left(&it.node) && (it.fixed.is_none() || can_own(spec, &it.node, ctx))
+    let members = ctx.members.all(gossip).filter(|it| {
+        let is_described = gossip.member(&it.node).is_some_and(|it| it.fixed.is_some());
+        it.state != MemberState::Left
+            && !gossip.has_left(&it.node)
+            && (!is_described || can_own(spec, &it.node, ctx))
     });
     let mut nodes: Vec<_> = members
         .map(|it| {

@@ -14,7 +14,7 @@ use crate::host::VolumeUsers;
 use crate::input::VolumeCheck;
 use crate::replicas::{is_service, start_key};
 use crate::saved::volumes as rows;
-use crate::volumes::data::{LocalVolume, Seen};
+use crate::volumes::data::{Fault, LocalVolume, Seen};
 use crate::volumes::groups::is_pinned;
 
 /// Maximum wait for another version to exit. It may be the one that stays.
@@ -47,7 +47,7 @@ impl Manager<'_> {
                 seen[usize::from(in_engine)] = Some(Seen {
                     exists: true,
                     has_data,
-                    identity: None,
+                    ..Seen::default()
                 });
             };
             let specs = self.host.hosted().filter_map(|job| job.spec);
@@ -65,8 +65,8 @@ impl Manager<'_> {
         }
     }
 
-    /// Updates the local records after volumes have got new homes.
-    pub(super) fn follow_homes(&mut self, news: &[VolumeHome]) {
+    /// Updates the local records after volumes have got new homes. A home that `is_reported` by a peer has forgotten that it is one.
+    pub(super) fn follow_homes(&mut self, news: &[VolumeHome], is_reported: bool) {
         let now = self.now;
         let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
         for home in news {
@@ -78,12 +78,25 @@ impl Manager<'_> {
             let has_pinned_job = specs
                 .any(|spec| is_pinned(spec) && spec.kept_volumes().any(|name| name == home.volume));
             drop(specs);
+            let is_copied = self.volumes.quorum.grants.contains_key(&home.volume)
+                || self.volumes.copies.origin(home).is_some();
             self.update(&home.volume, |volume| {
                 let term = is_home.then_some(home.term);
                 let before = std::mem::replace(&mut volume.record.term, term);
                 if is_home {
-                    return volume.accept(now, date);
+                    volume.accept(now, date);
+                    (
+                        volume.record.must_exist,
+                        volume.record.is_leased,
+                        volume.is_current,
+                    ) = (is_reported, is_copied, false);
+                    return;
                 }
+                let has_written = volume.in_use
+                    && !volume.record.is_enforced
+                    && date.since(volume.record.written) >= CHECK_INTERVAL;
+                volume.record.has_diverged =
+                    home.node.is_some() && (has_written || volume.record.has_diverged);
                 // A job that names its node keeps that node's data, whichever node is the home.
                 let is_tie = before == Some(home.term);
                 volume.record.invalid = !(has_pinned_job || (is_tie && volume.record.pinned));
@@ -162,6 +175,31 @@ impl Manager<'_> {
         if let Some(home) = self.volumes.elsewhere(spec, self.gossip.me()) {
             return Gate::Refuse(format!("its volume {} is on {}", home.volume, home.host));
         }
+        if self
+            .volumes
+            .quorum
+            .confirmations
+            .get(name)
+            .is_some_and(|it| !it.may_start)
+        {
+            return Gate::Wait;
+        }
+        if !spec.volume_copies.is_empty()
+            && self.volumes.home(name).is_none()
+            && self.volumes.has_space()
+        {
+            // The next maintenance makes this node the home.
+            let is_ready = spec.binding_volumes().all(|it| {
+                self.volumes
+                    .quorum
+                    .confirmations
+                    .get(it)
+                    .is_none_or(|it| it.may_start)
+            });
+            self.volumes.next = is_ready.then_some(now).or(self.volumes.next);
+            return Gate::Wait;
+        }
+        let is_behind = self.volumes.is_behind(name);
         let Some(volume) = self.volumes.local.all.get_mut(name) else {
             return Gate::Open;
         };
@@ -170,15 +208,21 @@ impl Manager<'_> {
         }
         let in_engine = spec.container.is_some();
         let form = usize::from(in_engine);
+        if volume.record.must_exist && volume.record.seen.iter().flatten().all(|it| !it.exists) {
+            volume.record.seen[form].get_or_insert_default().exists = true;
+        }
         if volume.record.term.is_some() && volume.record.seen[form].is_some() {
             let checks = &volume.checks[form];
             if checks.last.is_none_or(|begun| begun < since) {
-                begin_check(name, volume, in_engine, now, self.ctx.fx);
+                begin_check(name, volume, (in_engine, false), now, self.ctx.fx);
                 return Gate::Wait;
             }
             if let Some(error) = &checks.error {
                 return Gate::Refuse(format!("its volume {name} cannot be checked: {error}"));
             }
+        }
+        if is_behind {
+            return Gate::Wait;
         }
         let sending = self.volumes.copies.sending_mut(name);
         if sending.is_some_and(|sending| sending.is_capturing()) {
@@ -199,6 +243,12 @@ impl Manager<'_> {
             let is_changing = self.volumes.is_reserved_volume(&name, now)
                 || self.volumes.copies.promotion(&name).is_some();
             let aside = self.volumes.aside_name(&name);
+            // The check of a capture must not overtake a new stamp.
+            let is_capturing = self
+                .volumes
+                .copies
+                .sending(&name)
+                .is_some_and(|it| !it.is_captured);
             let Some(volume) = self.volumes.local.all.get_mut(&name) else {
                 continue;
             };
@@ -212,8 +262,8 @@ impl Manager<'_> {
             }
             if volume.record.term.is_some() {
                 for in_engine in [false, true] {
-                    if is_check_due(volume, in_engine, now) {
-                        begin_check(&name, volume, in_engine, now, self.ctx.fx);
+                    if !is_capturing && is_check_due(volume, in_engine, now) {
+                        begin_check(&name, volume, (in_engine, true), now, self.ctx.fx);
                     }
                 }
             } else if !in_use && !volume.record.invalid {
@@ -252,20 +302,32 @@ impl Manager<'_> {
             return;
         }
         let has_copies = self.volumes.copies_of(&name).next().is_some();
-        let faults = self.update(&name, |volume| {
+        let before = self.update(&name, |volume| {
             let before = volume.fault();
             volume.checked(check, begun, has_copies);
-            (before, volume.fault())
+            before
         });
+        self.on_fault_changed(&name, before);
+    }
+
+    /// Reports that data was lost or has returned. Its tasks stop if it was lost.
+    pub(super) fn on_fault_changed(&mut self, name: &str, before: Option<Fault>) {
         let (me, host) = (self.gossip.me(), &self.gossip.my_fixed().name);
-        match faults {
+        match (
+            before,
+            self.volumes
+                .local
+                .all
+                .get(name)
+                .and_then(LocalVolume::fault),
+        ) {
             (None, Some(fault)) => {
-                let reason = self.volumes.unavailable(&name).unwrap_or_default();
+                let reason = self.volumes.unavailable(name).unwrap_or_default();
                 let detail = format!("volume {name} on {host} is unavailable: {reason}");
                 self.report(EventKind::VolumeDataLost, me, detail);
-                self.cancel_copy(&name, fault.text());
+                self.cancel_copy(name, fault.text());
                 let (_, host, mut ctx) = self.split();
-                host.vacate_volume(&name, fault.text(), &mut ctx);
+                host.vacate_volume(name, fault.text(), &mut ctx);
             }
             (Some(_), None) => {
                 let detail = format!("the data of volume {name} is available again on {host}");
@@ -285,6 +347,7 @@ impl Manager<'_> {
         volume.is_clearing = false;
         match result {
             Ok(leftovers) => {
+                let has_diverged = volume.record.has_diverged;
                 self.volumes.local.all.remove(name);
                 self.ctx.fx.saves.push(rows::save_record(name, None));
                 for leftover in leftovers {
@@ -292,6 +355,11 @@ impl Manager<'_> {
                         "{host} is no longer the home of volume {name}, and keeps its old data as {leftover}"
                     );
                     self.report(EventKind::VolumeSetAside, me, detail);
+                    if has_diverged {
+                        self.volumes
+                            .local
+                            .note_diverged(leftover, &mut self.ctx.fx.saves);
+                    }
                 }
                 self.host.volume_freed();
             }
@@ -313,6 +381,8 @@ impl Manager<'_> {
             });
         }
         self.cancel_copy(name, "its data was replaced");
+        // A user who only ends the wait for a majority has not chosen this data over a newer copy.
+        let is_choice = !self.volumes.quorum.is_fenced(name) || self.volumes.is_behind(name);
         if self.volumes.local.is_home(name) {
             let date = self.gossip.date_at(now);
             self.update(name, |volume| volume.accept(now, date));
@@ -320,6 +390,11 @@ impl Manager<'_> {
             let why = "a user adopted the data there".to_owned();
             self.become_home(&[(name, why)]);
         }
+        // The user also overrides the wait for a majority, for the whole group.
+        for other in self.volumes.group_of(name) {
+            self.update(&other, |volume| volume.record.is_leased = false);
+        }
+        self.update(name, |volume| volume.is_current |= is_choice);
         self.host.volume_freed();
         self.volumes.next = Some(now);
         Ok(Reply::Done)
@@ -376,17 +451,45 @@ fn is_check_due(volume: &LocalVolume, in_engine: bool, now: Time) -> bool {
     } else {
         POLL_INTERVAL
     };
-    let is_watched = checks.was_used || checks.fault.is_some();
+    let is_watched = checks.was_used || checks.error.is_some() || checks.fault.is_some();
     let has_ended = checks.was_used && !volume.in_use && last < volume.idle_since;
-    has_ended || (is_watched && now.since(last) >= interval)
+    has_ended || next_stamp(volume, form).is_some() || (is_watched && now.since(last) >= interval)
 }
 
-fn begin_check(name: &str, volume: &mut LocalVolume, in_engine: bool, now: Time, fx: &mut Effects) {
-    let checks = &mut volume.checks[usize::from(in_engine)];
+/// The stamp that intact data lacks.
+fn next_stamp(volume: &LocalVolume, form: usize) -> Option<Time> {
+    let (seen, checks) = (volume.record.seen[form]?, &volume.checks[form]);
+    let is_intact = seen.identity.is_some() && checks.last.is_some() && volume.fault().is_none();
+    volume
+        .record
+        .taken
+        .filter(|at| is_intact && *at > seen.stamp.max(checks.stamped).unwrap_or_default())
+}
+
+fn begin_check(
+    name: &str,
+    volume: &mut LocalVolume,
+    (in_engine, stamps): (bool, bool),
+    now: Time,
+    fx: &mut Effects,
+) {
+    let form = usize::from(in_engine);
+    let (from, to) = (
+        volume.record.seen[form].and_then(|it| it.stamp),
+        next_stamp(volume, form).filter(|_| stamps),
+    );
+    let checks = &mut volume.checks[form];
     if checks.pending.is_none() {
-        checks.pending = Some(now);
+        (checks.pending, checks.stamped) = (Some(now), checks.stamped.max(to));
         let volume = name.to_owned();
-        let check = VolumeEffect::Check { volume, in_engine };
-        fx.now.push(Effect::Volume(check));
+        fx.now.push(Effect::Volume(match to {
+            Some(to) => VolumeEffect::Stamp {
+                volume,
+                in_engine,
+                from,
+                to,
+            },
+            None => VolumeEffect::Check { volume, in_engine },
+        }));
     }
 }

@@ -37,7 +37,7 @@ impl Volumes {
             let is_possible = volumes().all(|v| !v.final_failed && v.fault().is_none());
             is_wanted
                 && is_possible
-                && (is_sending || !self.targets(group, true, gossip, now).is_empty())
+                && (is_sending || !self.targets(group, true, gossip, now).0.is_empty())
         })
     }
 
@@ -54,14 +54,14 @@ impl Volumes {
         copies.map(|copy| oldest(copy.node)).collect()
     }
 
-    /// The nodes that are to get a new copy of a group; none if no copy is due.
+    /// The nodes that are to get a new copy of a group; none if no copy is due. Also returns whether no holder is omitted.
     fn targets(
         &self,
         group: &Group,
         is_final: bool,
         gossip: &Gossip,
         now: Time,
-    ) -> BTreeSet<NodeId> {
+    ) -> (BTreeSet<NodeId>, bool) {
         let date = gossip.date_at(now);
         let is_recent = |taken: Time| taken > Time::ZERO && date.since(taken) < group.every;
         let is_current = |taken: Time| {
@@ -89,6 +89,9 @@ impl Volumes {
             });
         }
         let mut to = tiers.concat();
+        to.sort_by_key(|node| {
+            !holders.contains_key(node) && self.quorum.awaits(&group.volumes[0], node)
+        });
         if hands_over {
             let homes = nodes::homes(group.need(), gossip);
             to.sort_by_key(|node| !homes.contains(node));
@@ -98,13 +101,31 @@ impl Volumes {
             !hands_over && !to.contains(node) && is_recent(**taken) && is_current(**taken)
         });
         to.truncate((group.count as usize).saturating_sub(awaited.count()));
+        let count = to.len();
+        to.retain(|node| {
+            let has_failed = self.members(group).any(|volume| {
+                let is_first_final =
+                    is_final && volume.record.copied.is_none() && !volume.final_failed;
+                !is_first_final
+                    && volume
+                        .failed_holders
+                        .get(node)
+                        .is_some_and(|retry| now < *retry)
+            });
+            !has_failed
+                && !group
+                    .volumes
+                    .iter()
+                    .any(|name| self.quorum.awaits(name, node))
+        });
+        let is_whole = to.len() == count;
         if to
             .iter()
             .all(|node| holders.get(node).is_some_and(|taken| is_current(*taken)))
         {
             to.clear();
         }
-        to.into_iter().collect()
+        (to.into_iter().collect(), is_whole)
     }
 
     /// Why a group has no current copies, if that is known.
@@ -120,11 +141,24 @@ impl Manager<'_> {
     /// Begins the copy of a group if it is due.
     pub(super) fn copy_group(&mut self, group: &Group, users: &VolumeUsers) {
         let now = self.now;
-        let is_busy = group.volumes.iter().any(|name| {
-            self.volumes.copies.is_busy(name)
-                || self.volumes.is_reserved_volume(name, now)
-                || self.volumes.unavailable(name).is_some()
-        });
+        if let Some(sending) = self.volumes.copies.sending(&group.volumes[0])
+            && !sending.open.keys().any(|node| self.ctx.is_alive(node))
+        {
+            // The next copy for the other holders would wait for the transfer's timeout.
+            self.cancel_copy(&group.volumes[0], "the node is unreachable");
+        }
+        let is_unsettled = self
+            .volumes
+            .members(group)
+            .any(|it| it.record.is_unborn || it.checks.iter().any(|it| it.pending.is_some()));
+        let is_busy = is_unsettled
+            || group.volumes.iter().any(|name| {
+                !self.volumes.quorum.is_synced(name)
+                    || self.volumes.is_behind(name)
+                    || self.volumes.copies.is_busy(name)
+                    || self.volumes.is_reserved_volume(name, now)
+                    || self.volumes.unavailable(name).is_some()
+            });
         let tasks = group.volumes.iter().filter_map(|name| users.get(name));
         let mut tasks = tasks.flatten().peekable();
         let is_final = tasks.peek().is_none();
@@ -144,9 +178,9 @@ impl Manager<'_> {
         if !may_begin {
             return;
         }
-        let to = self.volumes.targets(group, is_final, self.gossip, now);
+        let (to, is_whole) = self.volumes.targets(group, is_final, self.gossip, now);
         if !to.is_empty() {
-            self.send_volumes(group.volumes.clone(), (to, true), users);
+            self.send_volumes(group.volumes.clone(), (to, is_whole), users);
         }
     }
 
@@ -192,6 +226,11 @@ impl Manager<'_> {
             cancelled: None,
             has_failed: false,
         };
+        for name in &volumes {
+            self.update(name, |volume| {
+                volume.record.taken = volume.record.taken.max(Some(sending.taken))
+            });
+        }
         self.volumes.copies.sending.push(sending);
         self.ctx.fx.now.push(Effect::Volume(VolumeEffect::Copy {
             volumes,
@@ -215,6 +254,9 @@ impl Manager<'_> {
             .find_map(|name| self.volumes.unavailable(name))
         {
             return refused(&reason);
+        }
+        if volumes.iter().any(|name| self.volumes.is_behind(name)) {
+            return refused("its data is being compared with its copies; retry in a moment");
         }
         let any = Demand::new(Resources::default()).need();
         if !nodes::holders(any, self.gossip).contains(&to) {
@@ -275,6 +317,12 @@ impl Manager<'_> {
         };
         let (taken, is_final) = (sending.taken, sending.is_final);
         let has_failed = sending.has_failed;
+        // A cancellation is not the fault of the holder.
+        let delay = if sending.cancelled.is_some() {
+            FINAL_COPY_DELAY
+        } else {
+            RETRY_DELAY
+        };
         let names: Vec<String> = sending.terms.keys().cloned().collect();
         let problem = result.as_ref().err();
         for name in &names {
@@ -284,11 +332,17 @@ impl Manager<'_> {
             self.update(name, |volume| {
                 if let Some(problem) = problem {
                     volume.error = Some(format!("the copy to {host} failed: {problem}"));
-                    volume.retry = now + RETRY_DELAY;
+                    volume.failed_holders.insert(to, now + delay);
                     return;
                 }
+                volume
+                    .failed_holders
+                    .retain(|node, retry| *node != to && now < *retry);
+                volume.record.has_diverged = false;
                 volume.is_urgent = false;
-                volume.error.take_if(|_| !has_failed);
+                volume
+                    .error
+                    .take_if(|_| !has_failed && volume.failed_holders.is_empty());
                 if is_final {
                     volume.record.copied.get_or_insert(taken);
                 }
@@ -343,9 +397,11 @@ impl Manager<'_> {
         let late = since.filter(|since| date.since(*since) > allowed);
         let mut was_overdue = false;
         for name in &group.volumes {
-            if let Some(volume) = self.volumes.local.all.get_mut(name) {
-                was_overdue |= std::mem::replace(&mut volume.is_overdue, late.is_some());
-            }
+            was_overdue |= self.update(name, |volume| {
+                volume.record.has_diverged |=
+                    late.is_some() && volume.in_use && !volume.record.is_enforced;
+                std::mem::replace(&mut volume.is_overdue, late.is_some())
+            });
         }
         if let Some(since) = late.filter(|_| !was_overdue) {
             let cause = self.volumes.copy_problem(group, self.gossip);
@@ -379,6 +435,9 @@ impl Manager<'_> {
             .copies
             .keep_older(&replaced, &mut self.ctx.fx.saves);
         self.schedule_maintenance();
+        if news.iter().any(|it| self.volumes.is_behind(&it.volume)) {
+            self.volumes.next = Some(self.now);
+        }
         self.split().2.push_rows(&news, from);
     }
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use starling_gossip::MemberState;
 use starling_wire::jobs::JobMessage;
 use starling_wire::{NodeId, Time, VolumeCopy};
 
@@ -13,6 +12,7 @@ use crate::saved::volumes as rows;
 use crate::volumes::copies::Handover;
 use crate::volumes::groups::Group;
 use crate::volumes::nodes;
+use crate::volumes::quorum::Voters;
 
 /// Interval at which a handover is requested again.
 const RESEND_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,14 +25,12 @@ impl Manager<'_> {
     pub(super) fn replace_homes(&mut self) {
         let now = self.now;
         let gossip = self.gossip;
-        // The minority side of a partition declares no home lost, because the other side still uses it.
-        let members = gossip.members();
-        let members = members.filter(|member| member.state != MemberState::Left);
+
         let mut absent = std::mem::take(&mut self.volumes.copies.absent);
         absent.retain(|node, _| !self.ctx.is_alive(node));
-        let is_minority = 2 * gossip.live_count() < members.count();
+
         let mut requests = Vec::new();
-        for job in self.owner.records().filter(|_| !is_minority) {
+        for job in self.owner.records() {
             let policies = job.spec.volume_copies.values();
             let Some(lost_after) = policies.filter_map(|policy| policy.lost_after_ms).max() else {
                 continue;
@@ -54,6 +52,11 @@ impl Manager<'_> {
                     state.map_or_else(|| gossip.sees_all(), |state| !state.is_live())
                 });
                 if let Some(gone) = gone {
+                    let voters = Voters::on(gone, self.ctx.members, gossip);
+                    if voters.live() < voters.majority() {
+                        is_due = false;
+                        continue;
+                    }
                     let since = *absent.entry(gone).or_insert(now);
                     is_due &= now.since(since) >= Duration::from_millis(lost_after);
                     lost.push(home);
@@ -106,6 +109,8 @@ impl Manager<'_> {
         let is_busy = |name: &String| {
             self.volumes.copies.is_busy(name)
                 || self.volumes.unavailable(name).is_some()
+                || self.volumes.is_behind(name)
+                || !self.volumes.quorum.is_synced(name)
                 || self.host.user_of(name).is_some()
         };
         let has_all = |taken: Time| {

@@ -3,9 +3,11 @@
 //! Copies from one home with the same `taken` were captured together: that is how a node recognises a group whose home
 //! is gone.
 
+use std::time::Duration;
+
 use starling_wire::jobs::JobMessage;
 use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
-use starling_wire::{NodeId, VolumeCopy, VolumeHome};
+use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
 
 use super::{Manager, RETRY_DELAY};
 use crate::effect::{CommandError, Effect, EventKind, Reply, Unpack, VolumeEffect};
@@ -14,6 +16,9 @@ use crate::input::RequestId;
 use crate::versions::knows_v7;
 use crate::volumes::copies::{Cause, Promotion};
 use crate::volumes::data::{Fault, Seen};
+
+/// Maximum time that an unpacked copy waits for the final vote.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Manager<'_> {
     /// The copies that were captured together with `copy`, among those that `of` gives for a volume.
@@ -72,8 +77,48 @@ impl Manager<'_> {
             let copy = self.volumes.copies.at(volume, self.gossip.me());
             let copies = copy.filter(|copy| copy.is_of(&home)).cloned();
             self.promote(copies.into_iter().collect(), Cause::Given);
-        } else if !self.is_home_live(volume) && !self.volumes.copies.has_failed(volume, self.now) {
-            self.promote(self.newest_generation(&home), Cause::HomeLost);
+        } else {
+            self.fail_over(&home);
+        }
+    }
+
+    /// Promotes the newest copy once a majority has voted that the home is lost.
+    fn fail_over(&mut self, home: &VolumeHome) {
+        let volume = &home.volume;
+        if !self.is_home_live(volume)
+            && !self.volumes.is_changing(volume)
+            && !self.volumes.copies.has_failed(volume, self.now)
+            && self.is_outvoted(home, Time::ZERO)
+        {
+            self.promote(self.newest_generation(home), Cause::HomeLost);
+        }
+    }
+
+    /// Continues the failovers that wait for votes.
+    pub(super) fn continue_failovers(&mut self) {
+        let now = self.now;
+        self.volumes
+            .quorum
+            .polls
+            .retain(|_, poll| now < poll.expires);
+        let polled = self.volumes.quorum.polls.values().map(|it| it.home.clone());
+        for home in polled
+            .filter(|it| self.volumes.get(&it.volume) == Some(it))
+            .collect::<Vec<_>>()
+        {
+            self.fail_over(&home);
+        }
+        let unpacked = self
+            .volumes
+            .copies
+            .promotions
+            .iter()
+            .filter(|it| it.unpacked.is_some());
+        for name in unpacked
+            .map(|it| it.copies[0].volume.clone())
+            .collect::<Vec<_>>()
+        {
+            self.volume_unpacked(&name, None);
         }
     }
 
@@ -102,7 +147,7 @@ impl Manager<'_> {
         None
     }
 
-    fn is_home_live(&self, volume: &str) -> bool {
+    pub(super) fn is_home_live(&self, volume: &str) -> bool {
         let home = self.volumes.home(volume);
         home.is_some_and(|node| self.ctx.is_alive(&node))
     }
@@ -136,7 +181,11 @@ impl Manager<'_> {
         let lost = volumes.filter(|(_, v)| v.fault().is_some_and(|f| f != Fault::Replaced));
         let lost: Vec<String> = lost.map(|(name, _)| name.clone()).collect();
         for name in lost {
-            let may_begin = !self.volumes.copies.has_failed(&name, now)
+            let is_outdated = self.volumes.local.all.get(&name).and_then(|it| it.fault())
+                == Some(Fault::Outdated);
+            let may_begin = self.volumes.quorum.is_synced(&name)
+                && (!is_outdated || self.may_replace_outdated(&name))
+                && !self.volumes.copies.has_failed(&name, now)
                 && !self.volumes.is_reserved_volume(&name, now);
             if let Some(home) = self.volumes.get(&name).filter(|_| may_begin) {
                 self.promote(self.newest_generation(home), Cause::DataLost);
@@ -177,6 +226,18 @@ impl Manager<'_> {
         let mut was_invalid = Vec::new();
         let mut volumes = Vec::new();
         for copy in &promotion.copies {
+            if self
+                .volumes
+                .local
+                .all
+                .get(&copy.volume)
+                .is_some_and(|it| it.is_outdated && it.was_written)
+            {
+                let aside = self.volumes.aside_name(&copy.volume);
+                self.volumes
+                    .local
+                    .note_diverged(aside, &mut self.ctx.fx.saves);
+            }
             // If the daemon ends meanwhile, half of a group must not pass for the data.
             was_invalid.push(self.update(&copy.volume, |volume| {
                 std::mem::replace(&mut volume.record.invalid, true)
@@ -198,7 +259,7 @@ impl Manager<'_> {
     pub(super) fn volume_unpacked(&mut self, volume: &str, problem: Option<String>) {
         let promotions = &mut self.volumes.copies.promotions;
         let is_match = |promotion: &mut Promotion| promotion.volumes().any(|name| name == volume);
-        let Some(promotion) = promotions.extract_if(.., is_match).next() else {
+        let Some(mut promotion) = promotions.extract_if(.., is_match).next() else {
             return;
         };
         let has_term = |c: &VolumeCopy| {
@@ -206,10 +267,23 @@ impl Manager<'_> {
                 .get(&c.volume)
                 .is_some_and(|h| h.term == c.term)
         };
-        let is_wanted = promotion.copies.iter().all(has_term)
+        let mut is_wanted = promotion.copies.iter().all(has_term)
             && (promotion.cause != Cause::HomeLost
                 || promotion.is_committed
                 || !self.is_home_live(volume));
+        // The old home may have got a lease while the copy was unpacked.
+        if problem.is_none()
+            && is_wanted
+            && promotion.cause == Cause::HomeLost
+            && !promotion.is_committed
+            && let Some(home) = self.volumes.get(volume).cloned()
+        {
+            let since = *promotion.unpacked.get_or_insert(self.now);
+            is_wanted = self.is_outvoted(&home, since);
+            if !is_wanted && self.now.since(since) < VOTE_TIMEOUT {
+                return self.volumes.copies.promotions.push(promotion);
+            }
+        }
         let result = match problem {
             Some(problem) => {
                 self.promotion_failed(&promotion, &problem);
@@ -338,12 +412,17 @@ impl Manager<'_> {
         }
         self.become_home(&moves);
         for copy in &promotion.copies {
+            let newest = self.volumes.newest_taken(&copy.volume);
             self.update(&copy.volume, |volume| {
                 volume.record.seen = [None; 2];
                 for part in &copy.parts {
                     volume.record.seen[usize::from(part.in_engine)] = Some(Seen::default());
                 }
                 volume.accept(now, date);
+                volume.is_current = true;
+                volume.record.taken = volume.record.taken.max(Some(newest));
+                // A user may promote a copy in a minority.
+                volume.record.is_leased &= !matches!(promotion.cause, Cause::Requested(_));
             });
         }
     }

@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 
+use starling_wire::quorum::QuorumMessage;
 use starling_wire::{Digest, VolumePart};
 
 use super::*;
@@ -52,6 +53,12 @@ fn home(node: NodeId, term: u32) -> Vec<VolumeHome> {
     }]
 }
 
+fn vote(manager: &mut Manager<'_>, old: NodeId) {
+    for voter in manager.gossip.live() {
+        manager.quorum_message(voter, QuorumMessage::Vote(at(2), home(old, 1).remove(0)));
+    }
+}
+
 /// Gives the node a copy, and asks it to replace `old` as the home. Returns whether it unpacks the copy.
 fn fail_over(node: &mut Shared, old: NodeId) -> bool {
     let me = node.gossip.me();
@@ -67,12 +74,16 @@ fn fail_over(node: &mut Shared, old: NodeId) -> bool {
         manager.on_volumes(old, home(old, 1));
         manager.learn_copies(vec![copy], Some(old));
         manager.take_volume(me, ("db", 1));
+        vote(manager, old);
     });
     matches!(effects[..], [VolumeEffect::Unpack(_)])
 }
 
 fn unpacked(node: &mut Shared, problem: Option<&str>) -> Vec<VolumeEffect> {
-    step(node, |it| it.volume_unpacked("db", problem.map(Into::into)))
+    step(node, |it| {
+        it.volume_unpacked("db", problem.map(Into::into));
+        vote(it, A);
+    })
 }
 
 fn check(has_data: bool) -> VolumeCheck {
@@ -87,6 +98,7 @@ fn new_home() -> Shared {
     let mut node = Shared::new();
     assert!(fail_over(&mut node, A));
     unpacked(&mut node, None);
+    step(&mut node, |it| it.volumes.next = Some(at(2)));
     step(&mut node, |it| it.volume_checked(check(true)));
     assert_eq!(node.volumes.home("db"), Some(node.gossip.me()));
     node

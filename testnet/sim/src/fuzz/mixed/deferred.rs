@@ -40,30 +40,18 @@ const OPEN: &[OpenFault] = &[
         symptom: "is undeclared",
         features: &["scale stop", "update bad-update"],
     },
-    // Volumes under combined faults.
+    // Volumes without a lease.
     OpenFault {
-        description: "a restored home ignores newer copies",
-        oracle: "volume-age",
-        symptom: "",
-        features: &["restore"],
-    },
-    OpenFault {
-        description: "a node that has missed a volume's home creates it again",
+        description: "both sides of a partition create a volume",
         oracle: "invariant",
         symptom: "with an empty volume",
         features: &["copies lost-after", SEPARATING],
     },
     OpenFault {
-        description: "a restarted minority promotes its copy",
-        oracle: "majority",
+        description: "a home with a partial view keeps writing in a minority",
+        oracle: "one-writer",
         symptom: "",
-        features: &["reload boot restore reinstall"],
-    },
-    OpenFault {
-        description: "a minority promotes its copy before it has missed its distant peers",
-        oracle: "majority",
-        symptom: "",
-        features: &["remote wireless metered large"],
+        features: &["large"],
     },
 ];
 

@@ -69,6 +69,10 @@ impl Run<'_> {
                 verdicts.push(("status", self.early_status(machine, task, runs)));
             }
             if !runs.spec.volume_copies.is_empty() {
+                verdicts.extend(
+                    self.second_writer(machine, runs)
+                        .map(|it| ("one-writer", it)),
+                );
                 verdicts.push(("volume-age", self.outdated_data(machine, runs).into()));
             }
         }
@@ -188,6 +192,30 @@ impl Run<'_> {
                 machine.node
             )
         })
+    }
+
+    /// With `lost_after` and at least three members, a volume is written on one machine at a time.
+    fn second_writer(&self, machine: &Machine, runs: &Runs) -> Option<Verdict> {
+        let (spec, now) = (&runs.spec, self.world.now());
+        let name = spec.binding_volumes().next()?;
+        let is_leased = spec
+            .volume_copies
+            .values()
+            .any(|it| it.lost_after_ms.is_some())
+            && !spec.writes_in_minority();
+        if !is_leased || self.plan.nodes < 3 || runs.is_fetching(now) {
+            return None;
+        }
+        let other = self.world.processes().find(|(other, _, it)| {
+            other.node != machine.node
+                && !it.is_fetching(now)
+                && it.spec.volumes.iter().any(|it| it == name)
+        });
+        Some(
+            other
+                .map(|it| format!("{:?} and {:?} write to {name}", machine.node, it.0.node))
+                .into(),
+        )
     }
 
     /// The minority side of a partition promotes no copy.

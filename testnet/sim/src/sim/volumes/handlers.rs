@@ -69,6 +69,34 @@ impl World {
                 let check = machine.volumes.check(&volume, in_engine);
                 self.answer_volume(at, CHECK_DELAY, VolumeEvent::Checked(check));
             }
+            VolumeEffect::Stamp {
+                volume,
+                in_engine,
+                from,
+                to,
+                ..
+            } => {
+                if let Some(dir) = machine
+                    .volumes
+                    .disk
+                    .get_mut(&volume)
+                    .filter(|it| it.stamp >= from)
+                {
+                    dir.stamp = dir.stamp.max(Some(to));
+                }
+                self.change_volumes(at, VolumeEffect::Check { volume, in_engine });
+            }
+            VolumeEffect::Verify { volume, parts, .. } => {
+                let to = machine.node;
+                let found = parts
+                    .first()
+                    .and_then(|it| Some((it.content, self.find_content(at, it.content)?)));
+                self.machines.at_mut(at).volumes.copies.extend(found);
+                let copied = found
+                    .map(|_| parts)
+                    .ok_or_else(|| "no node has its content".to_owned());
+                self.answer_volume(at, CHECK_DELAY, VolumeEvent::Copied { volume, to, copied });
+            }
             VolumeEffect::Copy { volumes, to, .. } => self.copy_volumes(at, &volumes, &to),
             VolumeEffect::Unpack(copies) => self.unpack_volumes(at, copies),
             VolumeEffect::Clear { volume, aside } => {
@@ -134,6 +162,16 @@ impl World {
         }
     }
 
+    /// The content of a copy, from this machine or a reachable one.
+    fn find_content(&self, at: u32, content: Digest) -> Option<VolumeDir> {
+        (0..)
+            .zip(self.machines.iter())
+            .find_map(|(other, machine)| {
+                let dir = machine.volumes.copies.get(&content)?;
+                (other == at || self.is_reachable(at, other)).then_some(*dir)
+            })
+    }
+
     fn unpack_volumes(&mut self, at: u32, copies: Vec<Unpack>) {
         let takes = if self.machines.at(at).volumes.has_real_sizes {
             let sizes = copies.iter().flat_map(|copy| &copy.parts);
@@ -142,20 +180,14 @@ impl World {
         } else {
             Duration::from_millis(self.rng.random_range(UNPACK_DELAY_MS))
         };
-        let fetch = |copy: &Unpack| {
-            let mut machines = (0..).zip(self.machines.iter());
-            machines.find_map(|(other, machine)| {
-                let dir = machine.volumes.copies.get(&copy.parts.first()?.content)?;
-                (other == at || self.is_reachable(at, other)).then_some(*dir)
-            })
-        };
+        let fetch = |copy: &Unpack| self.find_content(at, copy.parts.first()?.content);
         let dirs: Option<Vec<VolumeDir>> = copies.iter().map(fetch).collect();
         let problem = dirs.is_none().then(|| "no node has its content".to_owned());
         let volume = copies[0].volume.clone();
         let volumes = &mut self.machines.at_mut(at).volumes;
         for (copy, mut dir) in copies.into_iter().zip(dirs.unwrap_or_default()) {
             volumes.clear(&copy.volume, Some(copy.aside));
-            dir.identity = None;
+            (dir.identity, dir.stamp) = (None, None);
             volumes
                 .written
                 .extend(dir.written.map(|time| (copy.volume.clone(), time)));

@@ -1,0 +1,182 @@
+//! The members that count for majorities: those of the membership log, and those seen in any run of this daemon. The
+//! view cannot serve, because it starts empty and never learns of a dead node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use starling_gossip::{Gossip, LINK_LABEL, Member, MemberState};
+use starling_wire::{Load, NodeId, NodeStatic, Time};
+
+use crate::effect::Save;
+use crate::saved::members::save_member;
+use crate::versions::knows_v12;
+
+/// Time after its start in which a node finds the live members of a fully linked cluster.
+pub(crate) const DISCOVERY_TIME: Duration = Duration::from_secs(5);
+/// Interval at which the stored members are compared with the view, because static parts change without an event.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum number of members that are counted without being in the view.
+const MAX_MEMBERS: usize = 255;
+
+/// A member as it is stored.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct MemberRow {
+    /// The parts that seldom change: name, version, zone and kind of link.
+    #[serde(rename = "f")]
+    fixed: NodeStatic,
+    /// The date since which it is not live.
+    #[serde(rename = "g")]
+    gone: Option<Time>,
+    #[serde(rename = "l")]
+    has_left: bool,
+    /// It saw this node shut down, and has had no contact with it since.
+    #[serde(rename = "s")]
+    saw_shutdown: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Members {
+    rows: BTreeMap<NodeId, MemberRow>,
+    next_refresh: Time,
+    started: Time,
+}
+
+impl Members {
+    pub(crate) const fn restored(rows: BTreeMap<NodeId, MemberRow>, now: Time) -> Self {
+        Self {
+            rows,
+            next_refresh: now,
+            started: now,
+        }
+    }
+
+    pub(crate) const fn note_change(&mut self) {
+        self.next_refresh = Time::ZERO;
+    }
+
+    /// Stores the changes of the view.
+    pub(crate) fn refresh(&mut self, gossip: &Gossip, now: Time, saves: &mut Vec<Save>) {
+        if now < self.next_refresh || !gossip.sees_all() {
+            return;
+        }
+        self.next_refresh = now + REFRESH_INTERVAL;
+        let removed = self.rows.extract_if(.., |node, _| !counts(node, gossip));
+        saves.extend(removed.map(|(node, _)| save_member(node, None).lazy()));
+        for member in gossip.members().filter(|it| it.node != gossip.me()) {
+            let before = self.rows.get(&member.node);
+            let Some(fixed) = member
+                .fixed
+                .filter(|_| before.is_some() || self.rows.len() < MAX_MEMBERS)
+            else {
+                continue;
+            };
+            let labels = fixed
+                .labels
+                .iter()
+                .filter(|(key, _)| ["zone", LINK_LABEL].contains(&key.as_str()));
+            let (is_gone, has_left) = (!member.state.is_live(), member.state == MemberState::Left);
+            if before.is_some_and(|it| {
+                (it.gone.is_some(), it.has_left) == (is_gone, has_left)
+                    && (&it.fixed.name, &it.fixed.version, it.fixed.protocol)
+                        == (&fixed.name, &fixed.version, fixed.protocol)
+                    && labels.clone().eq(&it.fixed.labels)
+            }) {
+                continue;
+            }
+            let row = MemberRow {
+                fixed: NodeStatic {
+                    name: fixed.name.clone(),
+                    version: fixed.version.clone(),
+                    protocol: fixed.protocol,
+                    labels: labels
+                        .map(|(key, value)| (key.clone(), value.clone()))
+                        .collect(),
+                    ..NodeStatic::default()
+                },
+                gone: is_gone.then(|| gossip.date_at(member.since)),
+                has_left,
+                saw_shutdown: before.is_some_and(|it| it.saw_shutdown),
+            };
+            let save = save_member(member.node, Some(&row));
+            saves.push(if before.is_some_and(|it| it.has_left != has_left) {
+                save
+            } else {
+                save.lazy()
+            });
+            self.rows.insert(member.node, row);
+        }
+    }
+
+    /// The members that are not in the view. A partial view lacks live members too, so there are none then.
+    pub(crate) fn unseen<'a>(&'a self, gossip: &'a Gossip) -> impl Iterator<Item = Member<'a>> {
+        let logged = gossip.roster().members();
+        let mut nodes = BTreeSet::new();
+        if gossip.sees_all() && logged.len() <= MAX_MEMBERS {
+            let all = self.rows.keys().chain(logged.keys());
+            nodes.extend(all.filter(|it| gossip.state(it).is_none() && counts(it, gossip)));
+        }
+        nodes.into_iter().map(move |node: NodeId| {
+            let (row, now) = (self.rows.get(&node), gossip.now());
+            let gone = row.and_then(|it| it.gone);
+            let admitted = logged.get(&node).filter(|_| row.is_none());
+            let since = admitted.map(|it| now - gossip.date_at(now).since(it.since));
+            Member {
+                node,
+                state: if row.is_some_and(|it| it.has_left) {
+                    MemberState::Left
+                } else {
+                    MemberState::Dead
+                },
+                incarnation: 0,
+                fixed: row.map(|it| &it.fixed),
+                load: Load::default(),
+                age: gone.map_or_else(
+                    || now.since(self.started),
+                    |at| gossip.date_at(now).since(at),
+                ),
+                linked: false,
+                since: since.unwrap_or_default().max(self.started),
+            }
+        })
+    }
+
+    /// All members, including this node.
+    pub(crate) fn all<'a>(&'a self, gossip: &'a Gossip) -> impl Iterator<Item = Member<'a>> {
+        gossip.members().chain(self.unseen(gossip))
+    }
+
+    pub(crate) fn fixed<'a>(&'a self, node: &NodeId, gossip: &'a Gossip) -> Option<&'a NodeStatic> {
+        let current = gossip.member(node).and_then(|it| it.fixed);
+        current.or_else(|| self.rows.get(node).map(|it| &it.fixed))
+    }
+
+    /// This node announces its shutdown to the live members.
+    pub(crate) fn on_shutdown(&mut self, gossip: &Gossip, now: Time, saves: &mut Vec<Save>) {
+        self.note_change();
+        self.refresh(gossip, now, saves);
+        for node in gossip.live() {
+            if let Some(row) = self.rows.get_mut(&node).filter(|it| knows_v12(&it.fixed)) {
+                row.saw_shutdown = true;
+                saves.push(save_member(node, Some(row)));
+            }
+        }
+    }
+
+    pub(crate) fn on_contact(&mut self, node: NodeId, saves: &mut Vec<Save>) {
+        if let Some(row) = self.rows.get_mut(&node).filter(|it| it.saw_shutdown) {
+            row.saw_shutdown = false;
+            saves.push(save_member(node, Some(row)));
+        }
+    }
+
+    /// Whether a member may still rely on this node being shut down.
+    pub(crate) fn saw_shutdown(&self, node: &NodeId) -> bool {
+        self.rows.get(node).is_some_and(|it| it.saw_shutdown)
+    }
+}
+
+fn counts(node: &NodeId, gossip: &Gossip) -> bool {
+    gossip.roster().is_member(node) && !gossip.is_removed(node)
+}

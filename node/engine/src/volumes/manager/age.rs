@@ -1,0 +1,53 @@
+//! A disk can go back in time. The home records the time of its last copy, also on the volume's directory. A newer copy
+//! in the table was therefore made from data that the home no longer has.
+
+use super::Manager;
+use crate::volumes::data::LocalVolume;
+
+impl Manager<'_> {
+    /// Compares the data of each volume with its newest copy.
+    pub(super) fn compare_with_copies(&mut self) {
+        let names = self
+            .volumes
+            .local
+            .all
+            .iter()
+            .filter(|it| it.1.record.term.is_some());
+        for name in names.map(|it| it.0.clone()).collect::<Vec<_>>() {
+            let newest = self
+                .volumes
+                .copies_of(&name)
+                .max_by_key(|it| it.taken)
+                .cloned();
+            if self.volumes.copies.promotion(&name).is_some() {
+                continue;
+            }
+            let before = self
+                .volumes
+                .local
+                .all
+                .get(&name)
+                .and_then(LocalVolume::fault);
+            self.update(&name, |volume| volume.compare_with(newest.as_ref()));
+            self.on_fault_changed(&name, before);
+        }
+    }
+
+    /// Whether the newest reachable copy may replace outdated data. Without `lost_after`, no newer one is given up.
+    pub(super) fn may_replace_outdated(&self, name: &str) -> bool {
+        let Some(volume) = self.volumes.local.all.get(name) else {
+            return false;
+        };
+        let reachable = self
+            .volumes
+            .copies_of(name)
+            .filter(|it| self.ctx.is_alive(&it.node))
+            .map(|it| it.taken)
+            .max();
+        let mut groups = self.volumes.groups().into_iter();
+        let fails_over =
+            groups.any(|it| it.fails_over && it.volumes.iter().any(|other| other == name));
+        reachable == Some(self.volumes.newest_taken(name))
+            || (fails_over && reachable > volume.record.taken)
+    }
+}

@@ -1,0 +1,341 @@
+//! The home has its volumes confirmed by the other members: once after each start, because its disk may have gone back
+//! in time, and continuously as a lease while tasks use a volume that fails over.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde_bytes::ByteBuf;
+use starling_gossip::{Member, MemberState};
+use starling_wire::job::Partition;
+use starling_wire::jobs::JobMessage;
+use starling_wire::quorum::{HomeClaim, MAX_CLAIMS, QuorumMessage};
+use starling_wire::{NodeId, Time, VolumeHome};
+
+use super::{Manager, POLL_INTERVAL};
+use crate::effect::{Effect, EventKind};
+use crate::host::{VolumeUser, VolumeUsers};
+use crate::members::DISCOVERY_TIME;
+use crate::volumes::groups::Usage;
+use crate::volumes::quorum::{Confirmations, Voters};
+
+/// Maximum wait for the first confirmation of a live member, and the interval at which it is asked after that.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which a task that waits for a lease is returned to its owner.
+const START_TIMEOUT: Duration = Duration::from_secs(3);
+/// Number of renewals in the time of a lease. The tasks are stopped after half of that time.
+const RENEWALS: u32 = 8;
+/// The executor cannot cancel a lease, so this extension stands for that.
+const UNLIMITED: Duration = Duration::from_secs(50 * 365 * 24 * 3_600);
+
+impl Manager<'_> {
+    /// Requests the confirmations that are due, and stops the tasks of volumes without a lease.
+    pub(super) fn confirm_volumes(&mut self, users: &VolumeUsers) {
+        let (volumes, starting) = self.volumes_to_confirm();
+        let mut before = std::mem::take(&mut self.volumes.quorum.confirmations);
+        if volumes.is_empty() {
+            return;
+        }
+        let voters = Voters::on(self.ctx.me, self.ctx.members, self.gossip);
+        let has_leases = !voters.is_pair() && self.gossip.sees_all();
+        let mut requests: BTreeMap<NodeId, Vec<HomeClaim>> = BTreeMap::new();
+        for (name, lost_after) in volumes {
+            let home = self.volumes.get(&name).cloned();
+            let home = home.unwrap_or_else(|| VolumeHome {
+                volume: name.clone(),
+                ..VolumeHome::default()
+            });
+            let state = before.remove(&name).filter(|it| it.term == home.term);
+            let mut state = state.unwrap_or_else(|| Confirmations {
+                term: home.term,
+                began: self.now,
+                ..Confirmations::default()
+            });
+            let lease = lost_after
+                .filter(|_| has_leases)
+                .map_or(Duration::ZERO, |it| it.max(self.ctx.config.lease));
+            let usages = ByteBuf::from(self.volumes.local.encode_usages(&name));
+            if (lease, &usages) != (state.lease, &state.usages) {
+                // Earlier grants may be shorter.
+                state.answers.retain(|_, _| lease <= state.lease);
+                state.informed.clear();
+                (state.lease, state.usages, state.changed, state.last_request) =
+                    (lease, usages, self.now, None);
+            }
+            let tasks = users.get(&name).map_or(&[][..], Vec::as_slice);
+            let is_used = !tasks.is_empty() || starting.contains(&name);
+            let was_fenced = state.is_fenced;
+            self.judge_lease(&name, &mut state, &voters, tasks);
+            for node in self.members_to_ask(&name, &mut state, &voters, is_used) {
+                requests.entry(node).or_default().push(HomeClaim {
+                    home: home.clone(),
+                    taken: self.volumes.newest_taken(&name),
+                    lease_ms: u64::try_from(lease.as_millis()).unwrap_or(u64::MAX),
+                    usages: (!state.informed.contains(&node)).then(|| state.usages.clone()),
+                });
+            }
+            let has_changed = state.is_fenced != was_fenced;
+            self.volumes
+                .quorum
+                .confirmations
+                .insert(name.clone(), state);
+            if has_changed && home.node.is_some() {
+                self.on_fence_changed(&name);
+            }
+        }
+        for (node, claims) in requests {
+            self.request_confirmations(node, &claims);
+        }
+    }
+
+    /// The copied volumes of this node and those that it is about to create, with their `lost_after` if they need a
+    /// lease. Also returns the volumes that tasks wait for.
+    fn volumes_to_confirm(&mut self) -> (BTreeMap<String, Option<Duration>>, BTreeSet<String>) {
+        let (mut volumes, mut starting) = (BTreeMap::new(), BTreeSet::new());
+        for (name, volume) in &self.volumes.local.all {
+            if volume.record.term.is_some()
+                && (volume.record.is_leased || self.volumes.copies_of(name).next().is_some())
+            {
+                volumes.insert(name.clone(), None);
+            }
+        }
+        for (task, spec, _) in self.host.delayed_starts() {
+            let is_new = |name: &&str| self.volumes.home(name).is_none();
+            let new: Vec<_> = spec.binding_volumes().filter(is_new).collect();
+            let is_confirmed = |name: &&str| {
+                let state = self.volumes.quorum.confirmations.get(*name);
+                state.is_some_and(|it| it.may_start)
+            };
+            // A copied volume gets its home before its first write, so that no other node creates it after a failure.
+            if !spec.volume_copies.is_empty()
+                && new.iter().all(is_confirmed)
+                && self.volumes.elsewhere(&spec, self.ctx.me).is_none()
+            {
+                self.settle_volumes(task.job, true);
+                for name in &new {
+                    self.update(name, |volume| {
+                        let record = &mut volume.record;
+                        (record.is_unborn, record.is_leased) = (true, true);
+                        record.seen[usize::from(spec.container.is_some())].get_or_insert_default();
+                    });
+                }
+            }
+            let lease = Usage::of(&spec).1.lease();
+            volumes.extend(new.into_iter().map(|name| (name.to_owned(), lease)));
+            starting.extend(spec.kept_volumes().map(str::to_owned));
+        }
+        for group in self.volumes.groups() {
+            volumes.extend(group.volumes.into_iter().map(|name| (name, group.lease)));
+        }
+        (volumes, starting)
+    }
+
+    /// Decides whether tasks may start, and whether they must stop.
+    fn judge_lease(
+        &mut self,
+        name: &str,
+        state: &mut Confirmations,
+        voters: &Voters<'_>,
+        tasks: &[VolumeUser],
+    ) {
+        let (now, lease) = (self.now, state.lease);
+        let uptime = now.since(self.host.started());
+        let has_spoken = |it: &Member<'_>| match self.gossip.state(&it.node) {
+            None => it.state == MemberState::Left || uptime >= DISCOVERY_TIME,
+            Some(_) if voters.is_implied(it) => uptime >= self.ctx.config.recovery,
+            Some(other) => {
+                !other.is_live()
+                    || !self.gossip.has_route(&it.node)
+                    || state.answers.contains_key(&it.node)
+            }
+        };
+        let is_unborn = self
+            .volumes
+            .local
+            .all
+            .get(name)
+            .is_some_and(|it| it.record.is_unborn);
+        // The members have just been asked about the creation.
+        let timeout = if is_unborn {
+            START_TIMEOUT
+        } else {
+            SYNC_TIMEOUT
+        };
+        state.is_synced |=
+            now.since(state.began) >= timeout || voters.others.iter().all(has_spoken);
+
+        state.is_unanimous = voters
+            .others
+            .iter()
+            .all(|it| voters.is_implied(it) || state.answers.contains_key(&it.node));
+
+        let start = voters.lease_start(
+            &state.answers,
+            is_unborn || self.volumes.home(name).is_none(),
+            now,
+        );
+        let is_fresh = start.is_some_and(|at| now.since(at) < lease / 2);
+        state.unanswered.take_if(|at| start >= Some(*at));
+        let mut is_leased = !lease.is_zero();
+        if self.volumes.local.is_home(name) {
+            is_leased = self.update(name, |volume| {
+                volume.record.is_leased = is_leased && (is_fresh || volume.record.is_leased);
+                volume.record.is_leased
+            });
+        }
+        // A daemon that was paused or restarted first needs time to ask.
+        let timeout = if tasks.is_empty() {
+            START_TIMEOUT
+        } else {
+            lease / 4
+        };
+        let has_failed =
+            uptime >= DISCOVERY_TIME && state.unanswered.is_some_and(|at| now.since(at) >= timeout);
+        state.is_fenced = is_leased && !is_fresh && (has_failed || state.is_fenced);
+        state.may_start = state.is_synced && (is_fresh || !is_leased);
+        if let Some(start) = start.filter(|_| is_leased && is_fresh) {
+            // The margin covers clocks that run at different rates.
+            self.enforce_lease(name, state, tasks, Some(start + (lease - lease / 32)));
+        } else if !is_leased {
+            self.enforce_lease(name, state, tasks, None);
+        }
+    }
+
+    /// Has the executor kill processes at the lease's end, in case the daemon is paused or killed.
+    fn enforce_lease(
+        &mut self,
+        name: &str,
+        state: &mut Confirmations,
+        tasks: &[VolumeUser],
+        until: Option<Time>,
+    ) {
+        if !self.volumes.local.is_home(name) {
+            return;
+        }
+        // An at-most-once task has a lease of its own, which this one must not extend.
+        let is_process = |it: &&VolumeUser| it.spec.container.is_none();
+        let is_enforced = until.is_some() && tasks.iter().all(|it| is_process(&it));
+        let had_deadline = self.update(name, |volume| {
+            volume.record.is_enforced = is_enforced;
+            std::mem::replace(&mut volume.record.has_deadline, until.is_some())
+        });
+        let Some(until) = until.or_else(|| had_deadline.then(|| self.now + UNLIMITED)) else {
+            return;
+        };
+        if state
+            .enforced
+            .is_some_and(|at| at <= until && until.since(at) < state.lease / RENEWALS / 2)
+            && tasks.iter().all(|it| it.is_running)
+        {
+            return;
+        }
+        state.enforced =
+            Some(until).filter(|_| !tasks.is_empty() && tasks.iter().all(|it| it.is_running));
+        for user in tasks
+            .iter()
+            .filter(is_process)
+            .filter(|it| it.spec.partition == Partition::Keep)
+        {
+            let (task, epoch) = (user.task, user.epoch);
+            self.ctx.fx.now.push(Effect::Lease { task, epoch, until });
+        }
+    }
+
+    fn members_to_ask(
+        &self,
+        name: &str,
+        state: &mut Confirmations,
+        voters: &Voters<'_>,
+        is_used: bool,
+    ) -> BTreeSet<NodeId> {
+        let holders = self
+            .volumes
+            .copies_of(name)
+            .filter_map(|it| self.gossip.member(&it.node));
+        let members = voters.others.iter().copied().chain(holders);
+        let mut nodes: BTreeSet<_> = members
+            .filter(|it| voters.can_ask(it))
+            .map(|it| it.node)
+            .collect();
+        let awaited = &nodes - &state.informed;
+        let has_new = !awaited.is_subset(&std::mem::replace(&mut state.awaited, awaited.clone()));
+
+        let renews = !state.lease.is_zero() && (is_used || state.is_fenced);
+        let is_late = renews && (state.unanswered.is_some() || !state.may_start);
+        let interval = match (renews, awaited.is_empty()) {
+            _ if is_late || !state.is_synced => POLL_INTERVAL,
+            (true, true) => state.lease / RENEWALS,
+            (true, false) => SYNC_TIMEOUT.min(state.lease / RENEWALS),
+            (false, _) => SYNC_TIMEOUT,
+        };
+        state.unanswered.take_if(|_| !renews);
+        if !has_new
+            && state
+                .last_request
+                .is_some_and(|at| self.now.since(at) < interval)
+        {
+            return BTreeSet::new();
+        }
+        state.last_request = Some(self.now);
+        if renews {
+            state.unanswered.get_or_insert(self.now);
+        }
+        nodes.retain(|it| {
+            awaited.contains(it) || is_late || (renews && !self.gossip.is_metered(it))
+        });
+        nodes
+    }
+
+    fn request_confirmations(&mut self, node: NodeId, claims: &[HomeClaim]) {
+        let (now, mut ctx) = (self.now, self.split().2);
+        for chunk in claims.chunks(MAX_CLAIMS) {
+            let new = chunk
+                .iter()
+                .filter(|it| it.usages.is_some() && it.home.node.is_some());
+            let homes: Vec<_> = new.map(|it| it.home.clone()).collect();
+            if !homes.is_empty() {
+                ctx.send(node, JobMessage::Volumes(homes));
+            }
+            ctx.send(node, QuorumMessage::Confirm(now, chunk.to_vec()).into());
+        }
+    }
+
+    pub(super) fn on_confirmed(&mut self, from: NodeId, sent: Time, volumes: &[(String, u32)]) {
+        for (name, term) in volumes.iter().take(MAX_CLAIMS) {
+            if let Some(state) = self.volumes.quorum.confirmations.get_mut(name)
+                && state.term == *term
+                && (state.changed..=self.now).contains(&sent)
+            {
+                let last = state.answers.entry(from).or_default();
+                *last = sent.max(*last);
+                state.informed.insert(from);
+                self.volumes.next = Some(self.now);
+            }
+        }
+    }
+
+    fn on_fence_changed(&mut self, name: &str) {
+        let (me, host) = (self.ctx.me, &self.gossip.my_fixed().name);
+        if self.volumes.quorum.is_fenced(name) {
+            let reason = self.volumes.unavailable(name).unwrap_or_default();
+            tracing::warn!(volume = name, %reason, "stopping the tasks of a volume");
+            let (_, host, mut ctx) = self.split();
+            host.vacate_volume(name, "its node is in a minority", &mut ctx);
+        } else {
+            let detail =
+                format!("volume {name} is available again on {host}, which was in a minority");
+            self.report(EventKind::VolumeRestored, me, detail);
+            self.host.volume_freed();
+        }
+    }
+
+    /// A member that has returned may have another disk.
+    pub(crate) fn on_member_alive(&mut self, node: NodeId) {
+        for state in self.volumes.quorum.confirmations.values_mut() {
+            state.informed.remove(&node);
+            self.volumes.next = Some(self.now);
+        }
+        for volume in self.volumes.local.all.values_mut() {
+            volume.failed_holders.remove(&node);
+        }
+    }
+}

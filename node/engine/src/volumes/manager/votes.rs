@@ -1,0 +1,172 @@
+//! A member confirms the homes of volumes, and votes on replacing them. The next home collects those votes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use starling_wire::jobs::JobMessage;
+use starling_wire::quorum::{HomeClaim, MAX_CLAIMS, MAX_USAGE_BYTES, QuorumMessage};
+use starling_wire::{NodeId, Time, VolumeHome};
+
+use super::Manager;
+use crate::members::DISCOVERY_TIME;
+use crate::saved::volumes as rows;
+use crate::volumes::quorum::{Poll, Voters};
+
+/// How long a vote counts. The voter confirms the old home only after twice that time.
+const VOTE_TTL: Duration = Duration::from_secs(2);
+/// Minimum interval between two requests for votes.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
+/// Time after which a poll ends unless the job's owner repeats its request.
+const POLL_TTL: Duration = Duration::from_secs(5);
+
+impl Manager<'_> {
+    pub(crate) fn quorum_message(&mut self, from: NodeId, message: QuorumMessage) {
+        match message {
+            QuorumMessage::Confirm(sent, claims) => {
+                let claims = claims.into_iter().take(MAX_CLAIMS);
+                let confirmed: Vec<_> = claims.filter_map(|it| self.confirm(from, it)).collect();
+                if !confirmed.is_empty() {
+                    self.ctx
+                        .send(from, QuorumMessage::Confirmed(sent, confirmed).into());
+                }
+            }
+            QuorumMessage::Confirmed(sent, volumes) => self.on_confirmed(from, sent, &volumes),
+            QuorumMessage::Poll(sent, home) => {
+                if self.vote(from, &home) {
+                    self.ctx.send(from, QuorumMessage::Vote(sent, home).into());
+                }
+            }
+            QuorumMessage::Vote(sent, home) => {
+                if let Some(poll) = self.volumes.quorum.polls.get_mut(&home.volume)
+                    && poll.home == home
+                    && sent <= self.now
+                {
+                    poll.votes.insert(from, sent);
+                    self.volumes.next = Some(self.now);
+                }
+            }
+        }
+    }
+
+    /// Sends the volume's home if it supersedes the one that a peer has named. Returns whether it does.
+    fn correct_home(&mut self, peer: NodeId, named: &VolumeHome) -> bool {
+        let own = self
+            .volumes
+            .confirmed(&named.volume)
+            .filter(|it| it.replaces(named))
+            .cloned();
+        own.map(|it| self.ctx.send(peer, JobMessage::Volumes(vec![it])))
+            .is_some()
+    }
+
+    fn confirm(&mut self, from: NodeId, claim: HomeClaim) -> Option<(String, u32)> {
+        if self.correct_home(from, &claim.home) {
+            return None;
+        }
+        let VolumeHome {
+            volume, term, node, ..
+        } = claim.home;
+        if node.is_none() {
+            return Some((volume, term));
+        }
+        self.volumes
+            .get(&volume)
+            .filter(|it| (it.term, it.node) == (term, Some(from)))?;
+        if self.volumes.newest_taken(&volume) > claim.taken {
+            let copies = self.volumes.copies_of(&volume).cloned().collect();
+            self.ctx.send(from, JobMessage::VolumeCopies(copies));
+            return None;
+        }
+        let quorum = &mut self.volumes.quorum;
+        if quorum
+            .votes
+            .get(&volume)
+            .is_some_and(|it| it.0 == term && self.now.since(it.1) < VOTE_TTL * 2)
+        {
+            return None;
+        }
+        let grant = quorum.grants.entry(volume.clone()).or_default();
+        let usages = claim
+            .usages
+            .filter(|it| it.len() <= MAX_USAGE_BYTES && *it != grant.usages);
+        if usages.is_some() || grant.lease_ms != claim.lease_ms {
+            grant.usages = usages.unwrap_or_else(|| grant.usages.clone());
+            grant.lease_ms = claim.lease_ms;
+            self.ctx
+                .fx
+                .saves
+                .push(rows::save_grant(&volume, Some(grant)));
+        }
+        grant.given = Some(self.now);
+        Some((volume, term))
+    }
+
+    fn vote(&mut self, from: NodeId, home: &VolumeHome) -> bool {
+        let Some(node) = home.node.filter(|_| !self.correct_home(from, home)) else {
+            return false;
+        };
+        let (now, started) = (self.now, self.host.started());
+        let is_gone = match self.gossip.state(&node) {
+            Some(state) => !state.is_live(),
+            None => now.since(started) >= DISCOVERY_TIME,
+        };
+        let grant = self.volumes.quorum.grants.get(&home.volume);
+        let is_bound = grant.is_some_and(|it| {
+            now.since(it.given.unwrap_or(started)) < Duration::from_millis(it.lease_ms)
+        }) || (self.ctx.members.saw_shutdown(&node)
+            && grant.is_none_or(|it| it.lease_ms > 0));
+        let agrees = is_gone && !is_bound && self.volumes.get(&home.volume).is_some();
+        if agrees {
+            self.volumes
+                .quorum
+                .votes
+                .insert(home.volume.clone(), (home.term, now));
+        }
+        agrees
+    }
+
+    /// Begins or continues to collect votes against a home. Returns whether a majority has voted at `since` or later.
+    pub(super) fn is_outvoted(&mut self, home: &VolumeHome, since: Time) -> bool {
+        let (Some(node), now) = (home.node, self.now) else {
+            return false;
+        };
+        let voters = Voters::on(node, self.ctx.members, self.gossip);
+        let polls = &mut self.volumes.quorum.polls;
+        let poll = polls
+            .remove(&home.volume)
+            .filter(|it| it.home == *home && now < it.expires);
+        let mut poll = poll.unwrap_or_else(|| Poll {
+            home: home.clone(),
+            votes: BTreeMap::new(),
+            next_request: now,
+            expires: now + POLL_TTL,
+        });
+        if voters.have_voted(&poll.votes, since.max(now - VOTE_TTL)) {
+            return true;
+        }
+        if poll.next_request <= now {
+            poll.next_request = now + REQUEST_INTERVAL;
+            for voter in voters.others.iter().filter(|it| voters.can_ask(it)) {
+                self.split()
+                    .2
+                    .send(voter.node, QuorumMessage::Poll(now, home.clone()).into());
+            }
+        }
+        self.volumes.quorum.polls.insert(home.volume.clone(), poll);
+        false
+    }
+
+    /// A volume has another home. If that is this node, it continues with the policies of the previous one.
+    pub(super) fn end_grant(&mut self, home: &VolumeHome) {
+        let (name, saves) = (&home.volume, &mut self.ctx.fx.saves);
+        self.volumes.quorum.votes.remove(name);
+        if home.node.is_none_or(|it| it == self.ctx.me)
+            && let Some(grant) = self.volumes.quorum.grants.remove(name)
+        {
+            saves.push(rows::save_grant(name, None));
+            if home.node.is_some() {
+                self.volumes.local.adopt_usages(&grant.usages, saves);
+            }
+        }
+    }
+}

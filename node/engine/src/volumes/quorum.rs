@@ -1,0 +1,183 @@
+//! The members that decide whether the home of a volume is lost, and the state of their leases and votes.
+//!
+//! A majority must vote before a copy is promoted. A member that confirms a home does not vote against it for the time of
+//! a lease. The home runs its tasks only while the members without such a grant are no majority.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use starling_gossip::{Gossip, Member, MemberState};
+use starling_wire::ids::rendezvous;
+use starling_wire::{NodeId, Time, VolumeHome};
+
+use crate::members::Members;
+use crate::versions::knows_v12;
+
+/// Up to this number of members, all of them vote.
+const MAX_FULL_VOTE: usize = 64;
+/// Number of other members that vote in a larger cluster.
+const SAMPLE: usize = 14;
+
+/// The members that vote on a home, except that node.
+pub(crate) struct Voters<'a> {
+    pub(crate) others: Vec<Member<'a>>,
+    /// Their number, with the home unless it was removed.
+    pub(crate) total: usize,
+    gossip: &'a Gossip,
+}
+
+impl<'a> Voters<'a> {
+    pub(crate) fn on(home: NodeId, members: &'a Members, gossip: &'a Gossip) -> Self {
+        let mut others: Vec<_> = members.all(gossip).filter(|it| it.node != home).collect();
+        if others.len() >= MAX_FULL_VOTE {
+            others.sort_by_cached_key(|it| rendezvous(home.head(), it.node.head()));
+            others.truncate(SAMPLE);
+        }
+        let is_member = !gossip.is_removed(&home) && gossip.roster().is_member(&home);
+        Self {
+            total: others.len() + usize::from(is_member),
+            others,
+            gossip,
+        }
+    }
+
+    /// One of two nodes has to decide alone.
+    pub(crate) const fn is_pair(&self) -> bool {
+        self.total <= 2
+    }
+
+    pub(crate) const fn majority(&self) -> usize {
+        if self.is_pair() {
+            1
+        } else {
+            self.total / 2 + 1
+        }
+    }
+
+    pub(crate) fn live(&self) -> usize {
+        self.others.iter().filter(|it| it.state.is_live()).count()
+    }
+
+    /// Whether a member cannot be asked, because it or this node is of an older version. It agrees while it is live.
+    pub(crate) fn is_implied(&self, member: &Member<'_>) -> bool {
+        member.state.is_live()
+            && (!knows_v12(self.gossip.my_fixed()) || member.fixed.is_some_and(|it| !knows_v12(it)))
+    }
+
+    pub(crate) fn can_ask(&self, member: &Member<'_>) -> bool {
+        member.state.is_live() && member.fixed.is_some() && !self.is_implied(member)
+    }
+
+    /// The start of the home's lease. A member that has shut down does not vote until it has reached the home again.
+    /// Half of the members suffice, unless the volume `is_new`: the other half could create it too.
+    pub(crate) fn lease_start(
+        &self,
+        answers: &BTreeMap<NodeId, Time>,
+        is_new: bool,
+        now: Time,
+    ) -> Option<Time> {
+        let granted = |it: &Member<'_>| match it.state == MemberState::Left || self.is_implied(it) {
+            true => Some(now),
+            false => answers.get(&it.node).copied(),
+        };
+        let mut times: Vec<_> = self.others.iter().map(granted).collect();
+        times.sort_unstable();
+        let spared = if is_new {
+            self.total.saturating_sub(self.majority())
+        } else {
+            self.majority() - 1
+        };
+        times.get(spared).copied().unwrap_or(Some(now))
+    }
+
+    /// Whether a majority has answered requests that were sent at `since` or later.
+    pub(crate) fn have_voted(&self, votes: &BTreeMap<NodeId, Time>, since: Time) -> bool {
+        let agrees = |it: &&Member<'_>| {
+            self.is_implied(it) || votes.get(&it.node).is_some_and(|at| *at >= since)
+        };
+        self.is_pair() || self.others.iter().filter(agrees).count() >= self.majority()
+    }
+}
+
+/// The confirmations that this node has collected for a volume since its start, in one term of the home.
+#[derive(Debug, Default)]
+pub(crate) struct Confirmations {
+    pub(crate) term: u32,
+    pub(crate) began: Time,
+    /// Zero if the tasks need no lease.
+    pub(crate) lease: Duration,
+    pub(crate) usages: ByteBuf,
+    /// When the lease's length or the usages last changed.
+    pub(crate) changed: Time,
+    /// The time of the last request that each member has confirmed.
+    pub(crate) answers: BTreeMap<NodeId, Time>,
+    /// The members that have confirmed since that change and since their return.
+    pub(crate) informed: BTreeSet<NodeId>,
+    /// The live members that have not. They may have a newer copy, which must not be overwritten.
+    pub(crate) awaited: BTreeSet<NodeId>,
+    pub(crate) last_request: Option<Time>,
+    /// The first request that has not renewed the lease.
+    pub(crate) unanswered: Option<Time>,
+    /// The expiry that the executor last got.
+    pub(crate) enforced: Option<Time>,
+    /// The reachable members have had the chance to send later rows.
+    pub(crate) is_synced: bool,
+    /// No member knows of another home.
+    pub(crate) is_unanimous: bool,
+    pub(crate) may_start: bool,
+    /// The tasks were stopped for lack of a lease.
+    pub(crate) is_fenced: bool,
+}
+
+/// This node's grant to the home of a volume.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Grant {
+    #[serde(rename = "l")]
+    pub(crate) lease_ms: u64,
+    /// The usages, which this node adopts if it becomes the home.
+    #[serde(rename = "u")]
+    pub(crate) usages: ByteBuf,
+    /// After a restart, the grant counts from that.
+    #[serde(skip)]
+    pub(crate) given: Option<Time>,
+}
+
+/// The votes for promoting a copy on this node.
+#[derive(Debug)]
+pub(crate) struct Poll {
+    pub(crate) home: VolumeHome,
+    pub(crate) votes: BTreeMap<NodeId, Time>,
+    pub(crate) next_request: Time,
+    pub(crate) expires: Time,
+}
+
+/// All tables are by volume.
+#[derive(Debug, Default)]
+pub(crate) struct Quorum {
+    pub(crate) confirmations: BTreeMap<String, Confirmations>,
+    pub(crate) grants: BTreeMap<String, Grant>,
+    pub(crate) polls: BTreeMap<String, Poll>,
+    /// The terms that this node has voted to end, and when.
+    pub(crate) votes: BTreeMap<String, (u32, Time)>,
+}
+
+impl Quorum {
+    pub(crate) fn is_fenced(&self, volume: &str) -> bool {
+        self.confirmations
+            .get(volume)
+            .is_some_and(|it| it.is_fenced)
+    }
+
+    pub(crate) fn is_synced(&self, volume: &str) -> bool {
+        self.confirmations.get(volume).is_none_or(|it| it.is_synced)
+    }
+
+    pub(crate) fn awaits(&self, volume: &str, node: &NodeId) -> bool {
+        self.confirmations
+            .get(volume)
+            .is_some_and(|it| it.awaited.contains(node))
+    }
+}

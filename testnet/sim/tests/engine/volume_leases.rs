@@ -1,0 +1,280 @@
+//! Volumes under partitions, shutdowns and disks that go back in time.
+
+use std::time::Duration;
+
+use starling_engine::{Command, EventKind, Target};
+use starling_gossip::MemberState;
+use starling_sim::sim::World;
+use starling_wire::{CopyPolicy, JobId, JobSpec, NodeId};
+
+use crate::common::{ask, plain_service, running};
+use crate::declared::{SECOND, cluster, others};
+
+/// A running database with up to two copies.
+struct Database {
+    world: World,
+    job: JobId,
+    home: NodeId,
+    rest: Vec<NodeId>,
+}
+
+fn database() -> JobSpec {
+    let policy = CopyPolicy {
+        count: 2,
+        every_ms: 3_000,
+        lost_after_ms: Some(8_000),
+        ..CopyPolicy::default()
+    };
+    JobSpec {
+        volumes: vec!["data".into()],
+        volume_copies: [("data".into(), policy)].into(),
+        ..plain_service(1)
+    }
+}
+
+impl Database {
+    fn on(size: usize, spec: JobSpec) -> Self {
+        let (mut world, nodes) = cluster(size as u64, size);
+        let job = world.submit(nodes[0], spec).unwrap();
+        world.run_for(20 * SECOND);
+        let home = running(&world, job)[0];
+        Self {
+            world,
+            job,
+            home,
+            rest: others(&nodes, &[home]),
+        }
+    }
+
+    fn writers_after(&mut self, seconds: u32) -> Vec<NodeId> {
+        self.world.run_for(seconds * SECOND);
+        running(&self.world, self.job)
+    }
+
+    fn events(&self, kind: EventKind) -> usize {
+        self.world
+            .events
+            .iter()
+            .filter(|it| it.2.kind == kind)
+            .count()
+    }
+
+    fn has_diverged(&self) -> bool {
+        let mut names = self.world.machines[&self.home].volumes.disk.keys();
+        names.any(|it| self.world.engine(self.home).unwrap().has_diverged(it))
+    }
+
+    /// The age of the data that the home's last task started with, before now.
+    fn age_of_found(&self) -> Duration {
+        self.world
+            .now()
+            .since(self.world.machines[&self.home].volumes.found["data"])
+    }
+}
+
+#[test]
+fn an_isolated_home_stops_writing_before_the_others_promote() {
+    for (size, kills_daemon) in [(3, false), (3, true), (4, false), (5, true)] {
+        let mut db = Database::on(size, database());
+        match kills_daemon {
+            true => db.world.kill(db.home, false),
+            false => db.world.cut(&[db.home], &db.rest),
+        }
+        assert_eq!(db.writers_after(8), []);
+        let writers = db.writers_after(12);
+        assert!(
+            writers.len() == 1 && writers != [db.home],
+            "{size}: {writers:?}"
+        );
+        match kills_daemon {
+            true => db.world.boot(db.home),
+            false => db.world.heal(),
+        }
+        assert_eq!(db.writers_after(40), writers);
+        assert!(!db.has_diverged());
+    }
+}
+
+#[test]
+fn writes_beside_a_promoted_copy_are_reported() {
+    for (size, writes_in_minority) in [(2, false), (3, true)] {
+        let mut spec = database();
+        spec.set_writes_in_minority(writes_in_minority);
+        let mut db = Database::on(size, spec);
+        db.world.cut(&[db.home], &db.rest);
+        assert_eq!(db.writers_after(18).len(), 2);
+        db.world.heal();
+        assert_eq!(db.writers_after(40).len(), 1);
+        assert!(db.has_diverged());
+    }
+}
+
+#[test]
+fn half_of_four_members_keeps_the_home_and_promotes_nothing() {
+    let mut db = Database::on(4, database());
+    db.world.cut(&[db.home, db.rest[0]], &db.rest[1..]);
+    assert_eq!(db.writers_after(60), [db.home]);
+}
+
+#[test]
+fn members_that_have_shut_down_neither_stop_the_home_nor_replace_it_unseen() {
+    let mut db = Database::on(3, database());
+    for node in db.rest.clone() {
+        db.world.command(node, Command::Leave);
+        assert_eq!(db.writers_after(20), [db.home]);
+    }
+    db.world.kill(db.home, true);
+    db.world.boot(db.home);
+    assert_eq!(db.writers_after(20), [db.home]);
+    db.world.cut(&[db.home], &db.rest);
+    db.rest.iter().for_each(|it| db.world.boot(*it));
+    assert_eq!(db.writers_after(60), [db.home]);
+
+    db.world.heal();
+    db.world.run_for(60 * SECOND);
+    db.world.kill(db.home, true);
+    assert_eq!(db.writers_after(20).len(), 1);
+}
+
+#[test]
+fn a_home_that_boots_alone_lists_the_missing_members_and_waits_for_the_user() {
+    let mut db = Database::on(3, database());
+    db.world
+        .nodes()
+        .iter()
+        .for_each(|it| db.world.kill(*it, true));
+    db.world.boot(db.home);
+    assert_eq!(db.writers_after(60), []);
+    assert_eq!(db.world.starts.values().flatten().count(), 1);
+    let engine = db.world.engine(db.home).unwrap();
+    assert!(
+        engine
+            .missing_members()
+            .map(|it| it.state)
+            .eq([MemberState::Dead; 2])
+    );
+    assert!(
+        engine.volume_status()[0]
+            .unavailable
+            .as_ref()
+            .unwrap()
+            .contains("volume adopt")
+    );
+    ask(&mut db.world, db.home, Command::AdoptVolume("data".into())).unwrap();
+    assert_eq!(db.writers_after(30), [db.home]);
+}
+
+#[test]
+fn a_copy_is_restored_only_if_the_data_went_back_with_the_state() {
+    for restores_data in [false, true] {
+        let mut db = Database::on(2, database());
+        let machine = &db.world.machines[&db.home];
+        let (rows, data) = (machine.disk.rows.clone(), machine.volumes.disk.clone());
+        db.world.run_for(100 * SECOND);
+        db.world.kill(db.home, true);
+        let machine = db.world.machines.get_mut(&db.home).unwrap();
+        machine.disk.rows = rows;
+        if restores_data {
+            machine.volumes.disk = data;
+        }
+        db.world.boot(db.home);
+        assert_eq!(db.writers_after(20), [db.home]);
+        assert!(db.age_of_found() < 30 * SECOND);
+        assert_eq!(
+            db.events(EventKind::VolumeRestored),
+            usize::from(restores_data)
+        );
+        assert_eq!(db.world.starts.values().flatten().count(), 2);
+    }
+}
+
+#[test]
+fn a_home_with_an_empty_disk_restores_the_copy() {
+    let mut db = Database::on(3, database());
+    db.world.lose(db.home);
+    db.world
+        .machines
+        .get_mut(&db.home)
+        .unwrap()
+        .volumes
+        .disk
+        .clear();
+    db.world.boot(db.home);
+    assert_eq!(db.writers_after(30), [db.home]);
+    assert_eq!(db.events(EventKind::VolumeRestored), 1);
+}
+
+#[test]
+fn an_earlier_directory_waits_for_the_user() {
+    let mut db = Database::on(3, database());
+    let data = db.world.machines[&db.home].volumes.disk.clone();
+    db.world.run_for(30 * SECOND);
+    db.world.kill(db.home, true);
+    db.world.machines.get_mut(&db.home).unwrap().volumes.disk = data;
+    db.world.boot(db.home);
+    assert_eq!(db.writers_after(30), []);
+    ask(&mut db.world, db.home, Command::AdoptVolume("data".into())).unwrap();
+    assert_eq!(db.writers_after(30), [db.home]);
+}
+
+#[test]
+fn a_failed_holder_delays_no_other() {
+    let mut db = Database::on(3, database());
+    // No gossip notices this, because the other holder vouches for both.
+    db.world.cut(&[db.home], &db.rest[..1]);
+    for _ in 0..60 {
+        assert_eq!(db.writers_after(1), [db.home]);
+        let newest = db
+            .world
+            .engine(db.home)
+            .unwrap()
+            .volume_copies()
+            .map(|it| it.taken)
+            .max();
+        assert!(db.world.now().since(newest.unwrap()) < 12 * SECOND);
+    }
+}
+
+#[test]
+fn an_idle_volume_regains_its_copies_after_damage_and_after_a_move() {
+    let mut db = Database::on(4, database());
+    let owner = db.world.nodes()[0];
+    ask(&mut db.world, owner, Command::Stop(Target::Job(db.job))).unwrap();
+    db.world.run_for(30 * SECOND);
+    db.rest.iter().for_each(|it| {
+        db.world
+            .machines
+            .get_mut(it)
+            .unwrap()
+            .volumes
+            .copies
+            .clear()
+    });
+    db.world.run_for(60 * SECOND);
+    assert_eq!(
+        db.world
+            .machines
+            .iter()
+            .filter(|it| !it.volumes.copies.is_empty())
+            .count(),
+        2
+    );
+
+    ask(
+        &mut db.world,
+        db.home,
+        Command::Drain {
+            on: true,
+            deadline: Some(SECOND),
+        },
+    )
+    .unwrap();
+    db.world.run_for(60 * SECOND);
+    let engine = db.world.engine(owner).unwrap();
+    let home = engine.volumes().next().unwrap();
+    assert_ne!(home.node, Some(db.home));
+    assert_eq!(
+        engine.volume_copies().filter(|it| it.is_of(home)).count(),
+        2
+    );
+}
