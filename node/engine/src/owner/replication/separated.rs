@@ -41,9 +41,9 @@ impl Contacts {
         }
     }
 
-    fn expire(&mut self, now: Time) {
+    fn expire(&mut self, now: Time, ttl: Duration) {
         let before = self.mentions.len();
-        self.mentions.retain(|_, at| now.since(*at) < CONTACT_TTL);
+        self.mentions.retain(|_, at| now.since(*at) < ttl);
         self.is_changed |= self.mentions.len() < before;
     }
 
@@ -157,8 +157,14 @@ impl Owner {
     pub(in crate::owner) fn seek_owners(&mut self, ctx: &mut Ctx<'_>) {
         self.seek_hosts(ctx);
         let (search, audits, me) = (&mut self.replication.search, self.liveness.audits(), ctx.me);
-        search.referrals.expire(ctx.now);
-        search.seekers.expire(ctx.now);
+        // Earlier steps of a lookup would fill a small view, and keep nearer nodes out. A metered node seldom asks again.
+        let ttl = if ctx.gossip.is_metered(&me) {
+            CONTACT_TTL
+        } else {
+            ctx.config.audit * 3
+        };
+        search.referrals.expire(ctx.now, ttl);
+        search.seekers.expire(ctx.now, CONTACT_TTL);
         if ctx.gossip.sees_all() {
             return;
         }
@@ -231,7 +237,7 @@ mod tests {
         assert_eq!(contacts.mentions.len(), MAX_CONTACTS);
         assert_eq!(contacts.mentions.values().min(), Some(&at(36)));
         contacts.is_changed = false;
-        contacts.expire(at(99) + CONTACT_TTL);
+        contacts.expire(at(99) + CONTACT_TTL, CONTACT_TTL);
         assert!(contacts.is_changed && contacts.mentions.is_empty());
     }
 }
