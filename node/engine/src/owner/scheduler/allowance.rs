@@ -338,7 +338,11 @@ impl Placer<'_> {
         let Some(quota) = ctx.projects.quota(project) else {
             return Some(report);
         };
-        let placed = self.scheduler.placed(project, self.jobs).guaranteed;
+        let mut placed = self.scheduler.placed(project, self.jobs).guaranteed;
+        for job in jobs().filter(|job| job.spec.priority() > Priority::BestEffort) {
+            // A replica that waits for its replacement still runs.
+            placed.add(&job.kept_for(count(self.moves.unreplaced(job))), 1);
+        }
         report.allowance = quota.map(|name, _| account.allowance.get(name).max(placed.get(name)));
         for job in jobs().filter(|job| job.spec.priority() > Priority::BestEffort) {
             let (unplaced, (unit, size)) = (self.unplaced(job, ctx.now), unit_of(job));

@@ -149,6 +149,17 @@ impl Moves {
         })
     }
 
+    /// Number of a job's old placements that still run, and whose replacements are not placed.
+    pub(in crate::owner) fn unreplaced(&self, job: &Job) -> usize {
+        let is_pending = |id: &TaskId| {
+            job.task(id.index)
+                .is_some_and(|it| it.state == TaskState::Pending)
+        };
+        self.of_job(job.id)
+            .filter(|(id, it)| it.stage != Stage::Ended && is_pending(id))
+            .count()
+    }
+
     pub(super) fn has_job(&self, job: JobId) -> bool {
         self.of_job(job).next().is_some()
     }
