@@ -25,6 +25,8 @@ pub enum Step {
     Check(RequestId, Box<JobSpec>),
     /// The end of one of [`Engine::fetches`].
     Fetched(JobId, Result<(), String>),
+    /// Deletes the record of a finished job. It is answered by [`Effect::Reply`].
+    Remove(RequestId, JobId),
 }
 
 #[doc(hidden)]
@@ -44,6 +46,11 @@ impl Engine {
                 request,
                 owner.check_definition(&spec, &ctx).map(|_| Reply::Done),
             )),
+            Step::Remove(request, job) => {
+                let reply = owner.remove_result(job, &mut ctx);
+                fx.after.push(Effect::Reply { request, reply });
+                None
+            }
             Step::Fetched(job, result) => {
                 host.end_fetch(job, result, &mut ctx);
                 None

@@ -18,13 +18,19 @@ impl World {
     /// Like [`World::command`], for a change of declarations.
     #[doc(hidden)]
     pub fn declare(&mut self, node: NodeId, change: Change) -> RequestId {
+        self.request_step(node, |request| Step::Declare(request, change))
+    }
+
+    /// Like [`World::command`], for a step that is answered.
+    #[doc(hidden)]
+    pub fn request_step(
+        &mut self,
+        node: NodeId,
+        step: impl FnOnce(RequestId) -> Step,
+    ) -> RequestId {
         self.requests += 1;
         if let Some(at) = self.machines.find(&node) {
-            self.push(
-                self.now,
-                at,
-                Action::Step(Box::new(Step::Declare(self.requests, change))),
-            );
+            self.push(self.now, at, Action::Step(Box::new(step(self.requests))));
         }
         self.requests
     }

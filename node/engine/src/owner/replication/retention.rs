@@ -1,19 +1,30 @@
-//! Deleting the records of finished jobs: after their retention time, or earlier to make space.
+//! Deleting the records of finished jobs: after their retention time, or earlier on request or to make space.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_wire::jobs::JobMessage;
-use starling_wire::{JobId, NodeId};
+use starling_wire::{JobId, NodeId, SpecError};
 
 use super::leadership::retained_until;
 use crate::context::Ctx;
+use crate::effect::{CommandError, Reply};
 use crate::job::Job;
 use crate::owner::Owner;
 use crate::owner::timers::Timer;
 
 /// Interval at which to check whether the announcer of an expired result has returned.
 const ANNOUNCER_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Asks the other owners to delete a job.
+fn disown(job: &Job, ctx: &mut Ctx<'_>) {
+    let others: BTreeSet<NodeId> = job.owners.iter().chain(&job.former).copied().collect();
+    for other in others {
+        if other != ctx.me && ctx.is_alive(&other) {
+            ctx.send(other, JobMessage::Disown(vec![job.id]));
+        }
+    }
+}
 
 impl Owner {
     /// The finished jobs that may be deleted early: this node acts for them, and their end was announced.
@@ -31,16 +42,41 @@ impl Owner {
             return false;
         };
         let id = job.id;
-        let owners = job.owners.iter().chain(&job.former);
-        let others: BTreeSet<NodeId> = owners.copied().filter(|node| *node != ctx.me).collect();
-        for other in others {
-            if ctx.is_alive(&other) {
-                ctx.send(other, JobMessage::Disown(vec![id]));
-            }
-        }
+        disown(job, ctx);
         self.counters.results_dropped += 1;
         self.retire(id, ctx);
         true
+    }
+
+    /// Deletes a finished job on request. Its tombstone keeps an absent owner from running it again.
+    pub(crate) fn remove_result(
+        &mut self,
+        id: JobId,
+        ctx: &mut Ctx<'_>,
+    ) -> Result<Reply, CommandError> {
+        let job = self.jobs.get(&id).ok_or(CommandError::UnknownJob(id))?;
+        let name = crate::text::job_name(id, &job.spec);
+        let refuse = |problem, remedy: &str| {
+            Err(SpecError::new("job", format!("{name} {problem}"), remedy).into())
+        };
+        if !job.state.is_over() {
+            return refuse(
+                "has not finished",
+                &format!("stop it first with `starling stop {name}`"),
+            );
+        }
+        if job.completion.announcer().is_none() {
+            return refuse(
+                "has only just finished",
+                "retry when its owners have stored the result",
+            );
+        }
+        if self.workloads.is_predecessor(id, &self.jobs) {
+            return refuse("is needed for a rollback", "stop its newer version first");
+        }
+        disown(job, ctx);
+        self.retire(id, ctx);
+        Ok(Reply::Done)
     }
 
     /// Deletes an expired result, unless this node has yet to announce it: other owners' disks may be very slow.

@@ -224,6 +224,9 @@ impl<'a> Run<'a> {
             self.change_project(step);
             return;
         }
+        if step.verb == "rm" {
+            return self.remove_results(step);
+        }
         let command = match step.job {
             Some(number) => self.job_command(number, step),
             None => self.node_command(step),
@@ -256,6 +259,25 @@ impl<'a> Run<'a> {
             return self.wish(step, (entry, request), number, &[value]);
         }
         self.send(node, command, step);
+    }
+
+    /// Removes the finished versions and runs of a job from the owners that the user's node can reach.
+    fn remove_results(&mut self, step: &'a Step) {
+        let Some((entry, number)) = self.entry(step).zip(step.job) else {
+            return;
+        };
+        let finished = self
+            .records(number)
+            .filter(|(node, job)| job.state.is_over() && self.world.connects(entry, *node));
+        for (node, id) in finished
+            .map(|(node, job)| (node, job.id))
+            .collect::<Vec<_>>()
+        {
+            let request = self
+                .world
+                .request_step(node, |request| starling_engine::Step::Remove(request, id));
+            self.requests.insert(request, step);
+        }
     }
 
     fn node_command(&self, step: &Step) -> Option<(NodeId, Command)> {
@@ -374,7 +396,12 @@ impl<'a> Run<'a> {
             .jobs
             .values()
             .filter(|job| job.spec.batch.keep_alive_ms.is_some());
-        for (id, _) in driven.flat_map(|job| &job.ids) {
+        // A driver whose submit got no response finds its job again.
+        let ids: BTreeSet<JobId> = driven
+            .flat_map(|job| self.records(job.number))
+            .map(|(_, job)| job.id)
+            .collect();
+        for id in &ids {
             if (self.world.now().as_millis() / 1_000).is_multiple_of(60) {
                 self.world.renew(*id);
             }

@@ -109,6 +109,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Operation, 25, "stop J N"),
     row(Kind::Operation, 30, "start S N"),
     row(Kind::Operation, 35, "retry B N"),
+    row(Kind::Operation, 25, "rm J N"),
     row(Kind::Operation, 25, "quota N project=0..2 cpu=1500..8000 weight=500..4000"),
     row(Kind::Operation, 30, "drain N s=0..10"),
     row(Kind::Operation, 15, "cordon N"),
