@@ -31,6 +31,12 @@ pub struct Volumes {
     pub fails_copies: bool,
     /// Whether the time to unpack a copy follows from its size. Otherwise it is random.
     pub(super) has_real_sizes: bool,
+    /// The last write to each volume that has also been on another machine.
+    shared: BTreeMap<String, Time>,
+    /// The volumes that the engine has deleted, although no other machine ever had their last writes.
+    pub(crate) destroyed: Vec<String>,
+    /// For each volume, the last write on any machine before the last task started here.
+    pub(crate) expected: BTreeMap<String, Time>,
     /// Counter for volume identities.
     made: u64,
 }
@@ -83,9 +89,18 @@ impl Volumes {
         VolumeCheck::new(name.to_owned(), in_engine, Ok(found))
     }
 
+    fn note_shared(&mut self, name: &str, dir: VolumeDir) {
+        let last = self.shared.entry(name.to_owned()).or_default();
+        *last = dir.written.unwrap_or_default().max(*last);
+    }
+
     /// Frees a name, and returns the name under which its data is kept.
     fn clear(&mut self, name: &str, aside: Option<String>) -> Option<String> {
-        let (dir, aside) = self.disk.remove(name).zip(aside)?;
+        let dir = self.disk.remove(name)?;
+        if aside.is_none() && dir.written > self.shared.get(name).copied() {
+            self.destroyed.push(name.to_owned());
+        }
+        let aside = aside?;
         self.written.insert(aside.clone(), dir.written?);
         self.disk.insert(aside.clone(), dir);
         Some(aside)

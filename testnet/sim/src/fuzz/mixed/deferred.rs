@@ -53,6 +53,12 @@ const OPEN: &[OpenFault] = &[
         symptom: "",
         features: &["large"],
     },
+    OpenFault {
+        description: "an older node neither holds nor grants the lease of a volume",
+        oracle: "one-writer",
+        symptom: "",
+        features: &["old"],
+    },
 ];
 
 /// The open fault that explains a failure.

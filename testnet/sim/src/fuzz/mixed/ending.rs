@@ -31,6 +31,7 @@ impl Run<'_> {
         }
         self.join_removed();
         self.settle(|run| vec![("views", run.views())])?;
+        self.remove_destroyed();
         for step in self.plan.steps.iter().filter(|step| step.verb == "quota") {
             for node in &self.cluster.nodes[..self.plan.nodes] {
                 self.world.command(
@@ -75,6 +76,24 @@ impl Run<'_> {
         self.settle_with(Self::stop_all, |run| {
             vec![("leaks", run.leaks()), ("tables", run.tables())]
         })
+    }
+
+    /// A volume's lease and failover wait for the user if half of the members are gone for good, or if a voter was shut down
+    /// while the home failed.
+    fn remove_destroyed(&mut self) {
+        let is_needed = self.plan.uses("lost-after")
+            && (self.destroyed.len() >= self.world.live().count() || self.plan.uses("leave"));
+        if let Some(entry) = self.entry_from(0).filter(|_| is_needed) {
+            for node in &self.destroyed {
+                self.world.command(
+                    entry,
+                    Command::RemoveNode {
+                        node: *node,
+                        force: true,
+                    },
+                );
+            }
+        }
     }
 
     /// A removed node returns by dialling a member. If that is behind NAT, the user has to run `starling join` there.

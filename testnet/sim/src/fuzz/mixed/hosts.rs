@@ -148,18 +148,7 @@ impl Run<'_> {
     fn volume_obstacle(&self, job: &Submitted, volume: &str) -> Option<&'static str> {
         let spec = &job.spec;
         let is_full = |machine: &Machine| suits(machine, spec) && vacancies(machine, spec) == 0;
-        let members = self.world.live().count() + self.destroyed.len();
-        if members > 2
-            && 2 * self.destroyed.len() >= members
-            && spec
-                .volume_copies
-                .values()
-                .any(|it| it.lost_after_ms.is_some())
-        {
-            return Some(
-                "half of the members were destroyed and not removed, so the volume gets no lease",
-            );
-        }
+
         // A machine that is restored from a backup stays the home, and gets the data back with its next task.
         let is_home = |it: &&Machine| {
             it.volumes.disk.contains_key(volume)

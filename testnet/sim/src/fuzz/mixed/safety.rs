@@ -15,6 +15,9 @@ use crate::sim::{Machine, Runs};
 /// Time in which a node notices that it is in a minority, and completes a promotion that began before.
 const DETECTION_TIME: Duration = Duration::from_secs(15);
 
+/// Time in which a write reaches the holders of a healthy cluster: the interval, and two slow copies.
+const COPY_TIME: Duration = Duration::from_secs(20);
+
 /// Observations of the run so far.
 #[derive(Default)]
 pub(super) struct History {
@@ -35,6 +38,8 @@ pub(super) struct History {
     pub(super) finished: BTreeSet<JobId>,
     /// Since when each node has been partitioned from most machines.
     minorities: BTreeMap<NodeId, Time>,
+    /// When each node last had no other running machine to ask.
+    alone: BTreeMap<NodeId, Time>,
     /// Restored volumes of which another machine had a newer copy, with the time of their last write.
     outdated: BTreeMap<(NodeId, String), Time>,
 }
@@ -73,8 +78,20 @@ impl Run<'_> {
                     self.second_writer(machine, runs)
                         .map(|it| ("one-writer", it)),
                 );
-                verdicts.push(("volume-age", self.outdated_data(machine, runs).into()));
+                verdicts.push(("volume-age", self.outdated_data(machine, runs)));
+                verdicts.extend(self.lost_writes(machine, runs).map(|it| ("writes", it)));
             }
+        }
+        for machine in self.world.live() {
+            verdicts.extend(machine.volumes.destroyed.first().map(|name| {
+                (
+                    "writes",
+                    Verdict::Violated(format!(
+                        "{:?} deleted the only data with the last writes to {name}",
+                        machine.node
+                    )),
+                )
+            }));
         }
         verdicts.extend(
             self.jobs
@@ -118,6 +135,13 @@ impl Run<'_> {
             }
         }
         for node in &self.cluster.nodes[..self.plan.nodes] {
+            if world.engine(*node).is_some()
+                && !world
+                    .live()
+                    .any(|other| other.node != *node && world.connects(*node, other.node))
+            {
+                history.alone.insert(*node, world.now());
+            }
             let apart = world
                 .live()
                 .filter(|other| !world.connects(*node, other.node));
@@ -183,14 +207,45 @@ impl Run<'_> {
     }
 
     /// A task does not continue from a backup while a newer copy exists.
-    fn outdated_data(&self, machine: &Machine, runs: &Runs) -> Option<String> {
-        let name = runs.spec.volumes.first()?;
-        let written = self.history.outdated.get(&(machine.node, name.clone()))?;
-        (machine.volumes.found.get(name) == Some(written)).then(|| {
-            format!(
+    fn outdated_data(&self, machine: &Machine, runs: &Runs) -> Verdict {
+        let outdated = runs.spec.volumes.first().and_then(|name| {
+            let written = self.history.outdated.get(&(machine.node, name.clone()))?;
+            (machine.volumes.found.get(name) == Some(written)).then_some((name, written))
+        });
+        let was_alone = self
+            .history
+            .alone
+            .get(&machine.node)
+            .is_some_and(|at| self.world.now().since(*at) < DETECTION_TIME);
+        match outdated {
+            None => Verdict::Holds,
+            Some(_) if was_alone => Verdict::Excused("the restored machine can reach no other"),
+            Some((name, written)) => Verdict::Violated(format!(
                 "{:?} uses {name} of {written}, although a newer copy exists",
                 machine.node
-            )
+            )),
+        }
+    }
+
+    /// A task finds all earlier writes. A fault may lose only those that had no time to be copied before it.
+    fn lost_writes(&self, machine: &Machine, runs: &Runs) -> Option<Verdict> {
+        let name = runs.spec.binding_volumes().next()?;
+        let (found, expected) = (
+            *machine.volumes.found.get(name)?,
+            *machine.volumes.expected.get(name)?,
+        );
+        let due = self
+            .first_fault
+            .map_or(expected, |at| expected.min(at - COPY_TIME));
+        Some(match found >= due {
+            true => Verdict::Holds,
+            false if self.plan.uses("restore") => {
+                Verdict::Excused("a disk went back in time, which `volume-age` judges")
+            }
+            false => Verdict::Violated(format!(
+                "{:?} uses {name} of {found}, and lacks the writes until {expected}",
+                machine.node
+            )),
         })
     }
 

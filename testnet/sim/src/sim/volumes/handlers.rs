@@ -51,7 +51,16 @@ impl World {
             {
                 self.violated(at, format!("a task started with an empty volume {name}"));
             }
+            let last = self
+                .machines
+                .iter()
+                .filter_map(|it| it.volumes.written.get(name))
+                .max()
+                .copied();
             let volumes = &mut self.machines.at_mut(at).volumes;
+            volumes
+                .expected
+                .extend(last.map(|at| (name.to_owned(), at)));
             let dir = volumes.disk.entry(name.to_owned()).or_default();
             dir.in_engine = spec.container.is_some();
             volumes
@@ -147,6 +156,7 @@ impl World {
                 let copied = match (*captured, target) {
                     (Some((content, dir)), Some(to)) => {
                         self.machines.at_mut(to).volumes.copies.insert(content, dir);
+                        self.machines.at_mut(at).volumes.note_shared(name, dir);
                         Ok(vec![VolumePart {
                             in_engine: dir.in_engine,
                             content,
@@ -188,6 +198,7 @@ impl World {
         for (copy, mut dir) in copies.into_iter().zip(dirs.unwrap_or_default()) {
             volumes.clear(&copy.volume, Some(copy.aside));
             (dir.identity, dir.stamp) = (None, None);
+            volumes.note_shared(&copy.volume, dir);
             volumes
                 .written
                 .extend(dir.written.map(|time| (copy.volume.clone(), time)));
