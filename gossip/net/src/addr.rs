@@ -5,6 +5,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use libp2p::core::ConnectedPoint;
 use libp2p::multiaddr::Protocol;
 use libp2p::multihash::Multihash;
 use libp2p::{Multiaddr, PeerId};
@@ -132,6 +133,25 @@ pub(crate) fn split_peer(mut addr: Multiaddr) -> (Multiaddr, Option<PeerId>) {
         return (addr, Some(peer));
     }
     (addr, None)
+}
+
+/// The local address of a new connection. An outgoing one does not report it, so the routing table is asked.
+pub(crate) fn local_ip(endpoint: &ConnectedPoint) -> Option<IpAddr> {
+    let remote = match endpoint {
+        ConnectedPoint::Listener { local_addr, .. } => {
+            return Some(socket(local_addr)?.ip()).filter(|ip| !ip.is_unspecified());
+        }
+        ConnectedPoint::Dialer { address, .. } => socket(address)?,
+    };
+    let any = if remote.is_ipv4() {
+        IpAddr::from([0_u8; 4])
+    } else {
+        IpAddr::from([0_u8; 16])
+    };
+    // Connecting a UDP socket sends nothing.
+    let probe = std::net::UdpSocket::bind((any, 0)).ok()?;
+    probe.connect(remote).ok()?;
+    Some(probe.local_addr().ok()?.ip())
 }
 
 /// The IP address and port that the address begins with.

@@ -431,20 +431,16 @@ impl Driver {
         }
     }
 
-    /// Closes the connections that may have used a lost local address. Otherwise they would stay open until they time
+    /// Closes the connections that used a lost local address. Otherwise they would stay open until they time
     /// out, and prevent working connections from being made.
     fn drop_stranded(&mut self, lost: &Multiaddr) {
-        let lost = lost.to_string();
-        // Ignore container bridges, which come and go.
-        if !self.published.lock().interfaces.contains(&lost) {
+        let Some(lost) = addr::socket(lost).map(|it| it.ip()) else {
             return;
-        }
-        // Outgoing connections do not report their local address, so close all that could have used it. Temporary IPv6
-        // addresses expire daily, which must not close the links over IPv4.
-        let is_ipv6 = |addr: &str| addr.starts_with("/ip6/");
+        };
+        // A relayed link ends with the link to its relay.
         let may_use = |(id, node): &(&ConnectionId, &NodeId)| {
             let link = self.peers.get(node).and_then(|peer| peer.links.get(id));
-            !is_ipv6(&lost) || link.is_some_and(|link| is_ipv6(&link.addr))
+            link.is_some_and(|link| link.local_ip == Some(lost))
         };
         let stranded = self.connections.iter().filter(may_use);
         let connections: Vec<ConnectionId> = stranded.map(|(id, _)| *id).collect();

@@ -72,6 +72,7 @@ impl Driver {
         let mut handle = Handle {
             ours,
             addr,
+            local_ip: addr::local_ip(endpoint),
             route,
             rtt: None,
             dialed_back: None,

@@ -65,6 +65,8 @@ impl Peer {
 pub(crate) struct Handle {
     pub(crate) ours: bool,
     pub(crate) addr: String,
+    /// The address of this end, if it is known.
+    pub(crate) local_ip: Option<std::net::IpAddr>,
     pub(crate) route: Route,
     /// The latest round-trip time.
     pub(crate) rtt: Option<Duration>,

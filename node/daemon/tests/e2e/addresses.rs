@@ -48,3 +48,39 @@ async fn a_node_with_a_new_address_is_a_member_again_and_keeps_its_tasks() {
     }
     world.end().await;
 }
+
+#[tokio::test]
+async fn the_loss_of_an_unused_address_closes_no_link() {
+    let Some(wires) = wires(2) else { return };
+    let world = World::on(&wires, 2).await;
+    let run = async |line: &str| {
+        let line = format!("--net={} {line}", wires.file(0).display());
+        crate::world::program("nsenter", &line.split(' ').collect::<Vec<_>>())
+            .await
+            .ok()
+    };
+    let job = world
+        .submit(0, &["--constraint", "name=node-1", "--", "sleep", "1000"])
+        .await;
+    world.job_when(0, &job, |it| it.summary.running == 1).await;
+    let [started, release] = ["started", "release"].map(|it| world.root().join(it));
+    let script = format!(
+        "touch {}; until [ -e {} ]; do sleep 0.1; done",
+        started.display(),
+        release.display()
+    );
+    let session = world.spawn(0, &["exec", &job, "--", "sh", "-c", &script]);
+    crate::world::until_true("the session runs", CONVERGENCE_TIMEOUT, || started.exists()).await;
+    for (verb, count) in [("add", 2), ("del", 1)] {
+        run(&format!("ip addr {verb} 198.51.100.1/24 dev eth0")).await;
+        world
+            .node_when(1, "node-0", CONVERGENCE_TIMEOUT, |it| {
+                it.addresses.len() == count
+            })
+            .await;
+    }
+    std::fs::write(release, "").unwrap();
+    crate::world::finish(session).await.ok();
+    world.cli(0, &["stop", &job]).await.ok();
+    world.end().await;
+}
