@@ -65,6 +65,16 @@ pub(crate) fn main(args: &Args) -> ExitCode {
     if let Err(error) = faults(&case, &[]) {
         return wrong(error);
     }
+    if let Some(client) = cluster::client(args) {
+        let checked = run_until_interrupted("live", async {
+            cluster::faulty_nodes(&client, &case)
+                .await
+                .map(|_| ExitCode::SUCCESS)
+        });
+        if checked != ExitCode::SUCCESS {
+            return checked;
+        }
+    }
     let player = Player::Starling(Policy::default());
     let mut played = match predict(&scenario, player, seed) {
         Ok(played) => played,

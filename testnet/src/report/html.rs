@@ -125,7 +125,7 @@ impl Report {
                 .map(|p| p.estimate(name.name))
                 .collect();
             let _ = write!(page, "<tr><th>{}</th><td>{}</td>", name.label(), name.unit);
-            let best = best(name, &row);
+            let best = best(self, name, &row);
             for estimate in row {
                 let class = if estimate.is_some_and(|e| Some(e.mean) == best) {
                     "n best"
@@ -299,7 +299,7 @@ mod tests {
         report.policies[2].runs[0].measures.replicas = vec![(std::time::Duration::ZERO, 10)];
         let page = report.html().unwrap();
         let parts = [
-            "<th>availability<",
+            "<th>all replicas up<",
             "<th>recovery time p50<",
             "Ready replicas",
             "Mean response",

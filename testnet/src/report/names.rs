@@ -21,7 +21,7 @@ impl Name {
             "noticed_max" => "detection time max",
             "again_p50" => "recovery time p50",
             "again_max" => "recovery time max",
-            "service_full" => "availability",
+            "service_full" => "all replicas up",
             "service_fewest" => "minimum replica share",
             "service_gap_max" => "longest replica downtime",
             "duplicate_seconds" => "duplicate run time",

@@ -167,7 +167,7 @@ impl Column {
         let of = |policy: &Policy| policy.estimate(name.name);
         let estimates: Vec<_> = report.policies.iter().map(of).collect();
         estimates.iter().flatten().next()?;
-        let best = best(name, &estimates);
+        let best = best(report, name, &estimates);
         let cell = |estimate: &Option<Estimate>| {
             estimate.map_or_else(|| "-".to_owned(), |estimate| estimate.to_string())
         };
@@ -214,7 +214,11 @@ fn heading(name: &Name) -> Vec<String> {
 }
 
 /// Returns the best mean, if the means differ by more than rounding error.
-pub(super) fn best(name: &Name, row: &[Option<Estimate>]) -> Option<f64> {
+pub(super) fn best(report: &Report, name: &Name, row: &[Option<Estimate>]) -> Option<f64> {
+    // A real run does not compete with its prediction.
+    if report.policies.iter().any(|it| it.name == "real") {
+        return None;
+    }
     let means = || row.iter().flatten().map(|estimate| estimate.mean);
     let (low, high) = (means().reduce(f64::min)?, means().reduce(f64::max)?);
     let differ = high - low > 1e-9 * high.abs().max(low.abs());
@@ -242,7 +246,7 @@ mod tests {
         assert!(!plain.contains('\x1b'), "{plain}");
         let (tables, legend) = plain.rsplit_once("\n\n").unwrap();
         assert!(
-            legend.starts_with("availability  ") && legend.contains("\nrecovery time p50  "),
+            legend.starts_with("all replicas up  ") && legend.contains("\nrecovery time p50  "),
             "{legend}"
         );
         let lines: Vec<_> = tables.lines().collect();

@@ -87,6 +87,28 @@ async fn stop_jobs(client: &Client) -> Result<(), ClientError> {
     Ok(())
 }
 
+/// The live nodes that allow faults. Fails if they are too few for the case.
+pub(super) async fn faulty_nodes(
+    client: &Client,
+    case: &Case,
+) -> Result<Vec<NodeView>, BenchError> {
+    let mut nodes = client.nodes().await?.items;
+    nodes.retain(|node| {
+        node.state == NodeState::Alive
+            && node
+                .labels
+                .get(CHAOS_LABEL)
+                .is_some_and(|value| value == "yes")
+    });
+    let (needed, found) = (case.machines.len(), nodes.len());
+    if found < needed {
+        return Err(BenchError::Wrong(format!(
+            "the scenario has {needed} machines, but only {found} nodes allow faults; start more daemons with `--label {CHAOS_LABEL}=yes`"
+        )));
+    }
+    Ok(nodes)
+}
+
 impl Cluster {
     /// Connects to the specified cluster, or starts a temporary one.
     pub(super) async fn open(args: &Args, case: &Case) -> Result<Self, BenchError> {
@@ -137,24 +159,8 @@ impl Cluster {
 
     /// Maps machines to nodes of an existing cluster: first by name, then to the remaining nodes.
     async fn there(client: Client, case: &Case) -> Result<Self, BenchError> {
-        let nodes = client.nodes().await?.items;
-        let allows = |node: &&NodeView| {
-            let label = node.labels.get(CHAOS_LABEL);
-            node.state == NodeState::Alive && label.is_some_and(|value| value == "yes")
-        };
-        let mut free: Vec<&str> = nodes
-            .iter()
-            .filter(allows)
-            .map(|node| &*node.name)
-            .collect();
-        if free.len() < case.machines.len() {
-            return Err(BenchError::Wrong(format!(
-                "the scenario has {} machines, but only {} nodes allow faults; \
-                 start more daemons with `--label {CHAOS_LABEL}=yes`",
-                case.machines.len(),
-                free.len()
-            )));
-        }
+        let nodes = faulty_nodes(&client, case).await?;
+        let mut free: Vec<&str> = nodes.iter().map(|node| &*node.name).collect();
         let mut names = vec![String::new(); case.machines.len()];
         for (name, machine) in names.iter_mut().zip(&case.machines) {
             if let Some(at) = free.iter().position(|node| *node == machine.name) {
