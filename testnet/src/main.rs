@@ -41,8 +41,10 @@ enum Command {
     Learn(commands::learn::Args),
     /// Reduce a failing scenario while it still fails
     Shrink(commands::shrink::Args),
-    /// Run a stream of jobs on real daemons while injecting faults, and verify each job's result
     Endure(endure::Args),
+    /// Run a task of `endure`
+    #[command(hide = true)]
+    EndureApp(endure::app::App),
     /// Benchmark real daemons on this machine, or the placement policy in virtual time
     Bench(bench::Args),
     /// Answer a question of `starling whatif`
@@ -69,6 +71,7 @@ fn main() -> ExitCode {
         Command::Learn(args) => commands::learn::main(&args),
         Command::Shrink(args) => commands::shrink::main(&args),
         Command::Endure(args) => endure::main(args),
+        Command::EndureApp(app) => app.main(),
         Command::Bench(args) => bench::main(args),
         Command::Whatif(args) => commands::whatif::main(&args),
         Command::Steps(args) => args.work(),

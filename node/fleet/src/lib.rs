@@ -10,3 +10,5 @@ pub mod fleet;
 pub mod network;
 
 pub use error::DeviceError;
+#[doc(hidden)]
+pub use starling_runner::clear_groups;

@@ -93,6 +93,27 @@ impl TestNetwork {
         self.join(at, BRIDGES[1])
     }
 
+    /// Silently drops the packets from one machine to another, or stops doing so.
+    #[doc(hidden)]
+    pub fn set_blocked(&self, from: usize, to: usize, is_blocked: bool) -> Result<(), DeviceError> {
+        let (space, host) = (self.space(from), self.host(to));
+        match is_blocked {
+            // No machine has this link address.
+            true => ip(&[
+                "-n",
+                &space,
+                "neigh",
+                "replace",
+                host,
+                "dev",
+                "eth0",
+                "lladdr",
+                "02:00:00:00:00:00",
+            ]),
+            false => ip(&["-n", &space, "neigh", "del", host, "dev", "eth0"]),
+        }
+    }
+
     /// Replaces a machine's address, as a restarted router might. `host` is the last octet, and must be unused. Returns
     /// the new address.
     pub fn change_address(&mut self, at: usize, host: usize) -> Result<String, DeviceError> {

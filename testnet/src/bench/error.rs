@@ -39,6 +39,12 @@ impl From<FleetError> for BenchError {
     }
 }
 
+impl From<starling_fleet::DeviceError> for BenchError {
+    fn from(error: starling_fleet::DeviceError) -> Self {
+        Self::Wrong(error.to_string())
+    }
+}
+
 impl From<ClientError> for BenchError {
     fn from(error: ClientError) -> Self {
         Self::Api(Box::new(error))

@@ -1,0 +1,248 @@
+//! Plays histories. A seed fixes the faults and the commands, but not their timing.
+
+use std::fs;
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum as _;
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha12Rng;
+use serde::Serialize;
+use tokio::process::Command;
+use tokio::time::sleep;
+
+use super::app::true_time;
+use super::faults::{Fault, faketime};
+use super::judge::{self, Period, Violations};
+use super::lab::{Lab, log, run};
+use super::user::{COPY_INTERVAL, User};
+use super::{Args, observers};
+use crate::bench::error::BenchError;
+use crate::bench::find_exe;
+
+/// Maximum time after the last repair until the cluster matches the model.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(75);
+
+#[derive(Default, Serialize)]
+struct Report {
+    seed: u64,
+    nodes: usize,
+    faults: Vec<String>,
+    commands: u32,
+    writes: usize,
+    violations: Violations,
+    excused: Violations,
+}
+
+impl Report {
+    fn print(&self) {
+        let Self {
+            seed,
+            nodes,
+            commands,
+            writes,
+            ..
+        } = self;
+        let result = if self.violations.is_empty() {
+            "passed"
+        } else {
+            "FAILED"
+        };
+        println!(
+            "seed {seed} {result}: {nodes} nodes, {commands} commands, {writes} writes, faults: {}",
+            self.faults.join(" ")
+        );
+        for (kind, detail) in &self.violations {
+            println!("  {kind}: {detail}");
+        }
+        for (kind, detail) in &self.excused {
+            println!("  excused {kind}: {detail}");
+        }
+    }
+}
+
+struct History {
+    lab: Lab,
+    rng: ChaCha12Rng,
+    periods: Vec<Period>,
+    report: Report,
+}
+
+fn kinds(args: &Args) -> &[Fault] {
+    if args.faults.is_empty() {
+        Fault::value_variants()
+    } else {
+        &args.faults
+    }
+}
+
+pub(super) async fn play_all(
+    args: &Args,
+    seeds: RangeInclusive<u64>,
+) -> Result<ExitCode, BenchError> {
+    let (exe, mut has_failed) = (find_exe(args.exe.clone())?, false);
+    if kinds(args).contains(&Fault::Clock) {
+        faketime()?;
+    }
+    if !args.no_containers
+        && run(Command::new("sh").args(["-c", "command -v dockerd && command -v busybox"]))
+            .await
+            .is_err()
+    {
+        return Err(BenchError::Wrong(
+            "containers need dockerd and a static busybox; install them, or use --no-containers"
+                .into(),
+        ));
+    }
+    for seed in seeds {
+        let mut rng = ChaCha12Rng::seed_from_u64(seed);
+        let drawn = [2, 2, 3, 3, 4, 5][rng.random_range(0..6)];
+        let nodes = args.nodes.unwrap_or(drawn).into();
+        eprintln!("seed {seed}, {nodes} nodes");
+        let lab = Lab::create(&exe, nodes, !args.no_containers)?;
+        let mut history = History {
+            lab,
+            rng,
+            periods: Vec::new(),
+            report: Report {
+                seed,
+                nodes,
+                ..Report::default()
+            },
+        };
+        if let Err(error) = history.play(args).await {
+            history
+                .report
+                .violations
+                .insert("aborted".into(), error.to_string());
+        }
+        has_failed |= !history.report.violations.is_empty();
+        if args.json {
+            println!("{}", serde_json::json!(history.report));
+        } else {
+            history.report.print();
+        }
+        if let Some(dir) = &args.logs {
+            history
+                .save_logs(&dir.join(seed.to_string()))
+                .await
+                .map_err(BenchError::io("cannot save the logs"))?;
+        }
+    }
+    Ok(ExitCode::from(u8::from(has_failed)))
+}
+
+impl History {
+    async fn play(&mut self, args: &Args) -> Result<(), BenchError> {
+        self.lab.start().await?;
+        let user = User::new(self.lab.access.clone(), self.lab.has_containers);
+        user.deploy(&mut self.rng).await?;
+        let (mut writes, mut found) = (Vec::new(), Violations::new());
+        let rounds = async {
+            sleep(Duration::from_secs(COPY_INTERVAL + 1)).await;
+            for _ in 0..args.rounds {
+                self.round(&user, kinds(args)).await?;
+            }
+            Ok::<_, BenchError>(self.settle(&user).await)
+        };
+        let unsettled = tokio::select! {
+        unsettled = rounds => unsettled?,
+        never = observers::write(&user.access, &mut writes) => match never {},
+        never = observers::watch_status(&user, &mut found) => match never {},
+        };
+        let model = user.model.take();
+        found.extend(unsettled);
+        found.extend(judge::data(&self.lab, &writes).await);
+        found.extend(judge::past(&self.lab, &model, &self.periods));
+        self.report.excused = judge::excuse(&user.access, &mut found, &self.periods).await;
+        (
+            self.report.commands,
+            self.report.writes,
+            self.report.violations,
+        ) = (model.commands, writes.len(), found);
+        Ok(())
+    }
+
+    /// Injects a fault, gives commands, and repairs the fault.
+    async fn round(&mut self, user: &User, kinds: &[Fault]) -> Result<(), BenchError> {
+        let (lab, rng, began) = (&mut self.lab, &mut self.rng, true_time());
+        let (fault, victim) = (
+            kinds[rng.random_range(0..kinds.len())],
+            rng.random_range(0..lab.machines.len()),
+        );
+        let name = format!("{fault:?}@n{victim}").to_lowercase();
+        log(&format!("fault {name}"));
+        self.report.faults.push(name);
+        fault.inject(lab, victim, rng).await?;
+        let entries: Vec<_> = (0..lab.access.admins())
+            .filter(|at| *at != victim || fault.leaves_daemon())
+            .collect();
+        for _ in 0..rng.random_range(2..=5) {
+            sleep(Duration::from_millis(rng.random_range(0..4_000))).await;
+            user.operate(entries[rng.random_range(0..entries.len())], rng)
+                .await?;
+        }
+        fault.repair(lab, victim).await?;
+        log("repaired");
+        self.periods.push((fault, began, true_time()));
+        lab.connected().await?;
+        sleep(Duration::from_millis(rng.random_range(1_000..8_000))).await;
+        Ok(())
+    }
+
+    /// Waits until the cluster matches the model twice in a row. Returns the last differences.
+    async fn settle(&self, user: &User) -> Violations {
+        let (access, model, deadline) = (
+            &user.access,
+            user.model.borrow().clone(),
+            Instant::now() + SETTLE_TIMEOUT,
+        );
+        for at in 0..access.count() {
+            access.cli(0, &format!("undrain n{at}")).await;
+        }
+        let mut matches = 0;
+        loop {
+            sleep(Duration::from_secs(4)).await;
+            let found = judge::present(access, &model).await;
+            matches = if found.keys().all(|it| it == "diverged") {
+                matches + 1
+            } else {
+                0
+            };
+            if matches == 2 || (matches == 0 && Instant::now() > deadline) {
+                return found;
+            }
+        }
+    }
+
+    async fn save_logs(&self, dir: &Path) -> std::io::Result<()> {
+        fs::create_dir_all(dir)?;
+        let logs = self
+            .lab
+            .machines
+            .iter()
+            .flat_map(|it| [it.file("log"), it.file("runtime")]);
+        for file in logs
+            .chain([self.lab.access.root.join("journal")])
+            .filter(|it| it.exists())
+        {
+            fs::copy(&file, dir.join(file.file_name().unwrap_or_default()))?;
+        }
+        let mut state = String::new();
+        for line in [
+            "status",
+            "nodes",
+            "volume ls",
+            "ps --all",
+            "events --since 1h",
+        ] {
+            state += &format!(
+                "$ starling {line}\n{}\n\n",
+                self.lab.access.cli(0, line).await.out
+            );
+        }
+        fs::write(dir.join("state"), state)
+    }
+}
