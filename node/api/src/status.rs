@@ -34,7 +34,8 @@ pub struct Problem {
 }
 
 impl Problem {
-    const fn new(level: HealthLevel, text: String) -> Self {
+    #[doc(hidden)]
+    pub const fn new(level: HealthLevel, text: String) -> Self {
         Self {
             level,
             text,
@@ -66,6 +67,17 @@ pub struct ClusterStatus {
 impl ClusterStatus {
     /// Summarises a cluster. `jobs` lists the newest job first.
     pub fn new(nodes: &[NodeView], jobs: &Answer<JobSummary>, volumes: &[VolumeStatus]) -> Self {
+        Self::with_problems(nodes, jobs, volumes, Vec::new())
+    }
+
+    /// Like [`ClusterStatus::new`], with problems that the lists do not show.
+    #[doc(hidden)]
+    pub fn with_problems(
+        nodes: &[NodeView],
+        jobs: &Answer<JobSummary>,
+        volumes: &[VolumeStatus],
+        others: Vec<Problem>,
+    ) -> Self {
         let mut problems: Vec<Problem> = nodes.iter().flat_map(node_problems).collect();
         problems.extend(jobs.silent.iter().map(|node| {
             let text = format!("{} did not respond, so jobs may be missing", node.label());
@@ -77,6 +89,7 @@ impl ClusterStatus {
         problems.extend(volumes.iter().filter_map(volume_problem));
         problems.extend(volumes.iter().flat_map(diverged_leftovers));
         problems.extend(job_problems(&jobs.items));
+        problems.extend(others);
         problems.sort_by_key(|problem| Reverse(problem.level));
         let more_problems = problems.len().saturating_sub(MAX_PROBLEMS);
         problems.truncate(MAX_PROBLEMS);

@@ -103,11 +103,40 @@ pub struct SnapshotJob {
     /// Number of tasks that are not placed.
     #[serde(default)]
     pub pending: u32,
+    /// Its needs besides a placement. Owners up to version 0.3.0 omit them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needs: Option<SnapshotNeeds>,
     /// The settings that affect scheduling. The command and the image are placeholders.
     pub spec: JobRequest,
     /// The placed tasks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<SnapshotTask>,
+}
+
+/// The needs of a job that placement does not consider.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct SnapshotNeeds {
+    /// Whether it has a port or a readiness check, so that clients depend on it.
+    pub serves: bool,
+    /// Whether it sleeps until the next connection.
+    pub asleep: bool,
+    /// The qualified names of the jobs that must run for it to work.
+    pub services: Vec<String>,
+    /// Whether it uses a program, a directory or a device of its node, by an absolute path.
+    pub host_paths: bool,
+    /// Whether one of those is a directory or a device, which may differ between nodes.
+    pub host_data: bool,
+    /// The nodes that have all of those paths. Omitted if they are unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nodes_with_paths: Option<Vec<String>>,
+    /// Whether only workers are known to have its image. They supply no images to other nodes.
+    pub worker_image: bool,
+    /// Whether it uses secrets.
+    pub secrets: bool,
+    /// The nodes that store each of them. Omitted if they are unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret_holders: Option<Vec<Vec<String>>>,
 }
 
 /// A placed task.
@@ -262,6 +291,8 @@ pub struct PredictedOutcome {
     pub stopped: Vec<String>,
     /// Lost data, ingresses and relays.
     pub problems: Vec<Weakness>,
+    /// The assumptions that could not be checked, each with the job's name.
+    pub unchecked: Vec<String>,
 }
 
 /// A task that starts.
@@ -306,7 +337,7 @@ pub struct PredictedPromotion {
 pub struct PredictedOutage {
     /// The job's qualified name, or its ID.
     pub job: String,
-    /// Whether it is a service.
+    /// Whether it is a service, a schedule or another job that must stay available.
     pub service: bool,
     /// Number of tasks that run afterwards, not counting those behind a partition.
     pub running: u32,
@@ -340,6 +371,12 @@ pub enum Cause {
     Ingress,
     /// No relay remains between two nodes.
     Relay,
+    /// No remaining node stores a secret.
+    Secret,
+    /// No remaining node has a program, a directory or a device.
+    HostPath,
+    /// A job that it depends on is down.
+    Dependency,
     /// Another rule prevents the placement, such as a port, `apart` or a quota.
     #[serde(other)]
     Placement,

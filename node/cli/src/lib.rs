@@ -49,6 +49,7 @@ mod rebalance;
 mod reconnect;
 mod resolve;
 mod retry;
+mod rm;
 mod run;
 mod runs;
 mod secrets;
@@ -97,6 +98,7 @@ pub enum Command {
     Collect(collect::CollectArgs),
     Start(start::StartArgs),
     Stop(stop::StopArgs),
+    Rm(rm::RmArgs),
     Restart(updates::RestartArgs),
     Trigger(runs::TriggerArgs),
     Scale(updates::ScaleArgs),
@@ -151,6 +153,7 @@ impl Command {
                 Self::Collect(args) => collect::collect(args).await,
                 Self::Start(args) => start::start(args).await,
                 Self::Stop(args) => stop::stop(args).await,
+                Self::Rm(args) => rm::rm(args).await,
                 Self::Restart(args) => updates::restart(args).await,
                 Self::Trigger(args) => runs::trigger(args).await,
                 Self::Scale(args) => updates::scale(args).await,

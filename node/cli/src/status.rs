@@ -17,8 +17,8 @@ const MAX_ROWS: usize = 8;
 
 /// Summarise the cluster and list its problems
 ///
-/// Exits with 1 if a node, job or volume has a problem. A failed job stops being a problem when a newer job has its
-/// name, or when it expires from the job history.
+/// Exits with 1 if there is a problem. A failed job stops being one after `starling rm`, when a newer job has its name,
+/// or when it expires from the job history.
 #[derive(Args, Debug)]
 pub struct StatusArgs {
     /// Print JSON

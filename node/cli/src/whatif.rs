@@ -282,14 +282,16 @@ async fn changes(
 fn unplaced(wanted: &DesiredJob) -> Result<SnapshotJob, ClientError> {
     // Without `after`, the prediction is for the time when the dependencies are met.
     let mut request = wanted.job.clone();
-    request.after.clear();
     request.inputs.clear();
-    let spec = spec_from_request(request).map_err(ClientError::Refused)?;
+    let mut spec = spec_from_request(request).map_err(ClientError::Refused)?;
+    let needs = starling_request::snapshot_needs(&spec);
+    spec.after.clear();
     Ok(SnapshotJob {
         id: String::new(),
         owners: Vec::new(),
         acting_owner: String::new(),
         published: spec.is_published(),
+        needs: Some(needs),
         startup_ms: 0,
         pending: 0,
         spec: scheduling_request(&spec),

@@ -4,6 +4,7 @@ mod admission;
 mod canary;
 mod executors;
 mod facts;
+mod fallback;
 mod machine;
 mod resources;
 mod services;
@@ -11,6 +12,7 @@ mod signals;
 mod uplink;
 
 use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -33,15 +35,19 @@ pub(crate) fn up(args: UpArgs) -> Result<ExitCode, CliError> {
         .map_err(|error| CliError::Other(format!("cannot start the runtime: {error}")))?;
     // Read the path now, since an upgrade replaces the file.
     let exe = std::env::current_exe();
-    let result = runtime.block_on(run(args));
+    let dir = args
+        .data_dir
+        .clone()
+        .map_or_else(starling_cli::default_data_dir, Ok)?;
+    let result = runtime.block_on(run(args, &dir));
     // A blocked thread, for example on a slow disk, must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_secs(1));
-    match result? {
-        Shutdown::Exit(code) => Ok(code),
-        Shutdown::Reload(sockets) => {
-            Err(starling_driver::reload::begin_anew(&exe?, sockets).into())
-        }
-    }
+    let (sockets, fallback) = match result {
+        Ok(Shutdown::Exit(code)) => return Ok(code),
+        Ok(Shutdown::Reload(sockets)) => (sockets, fallback::save(&dir)),
+        Err(error) => (None, Some(fallback::after_failure(error)?)),
+    };
+    Err(starling_driver::reload::begin_anew(&exe?, sockets, fallback).into())
 }
 
 pub(crate) enum Shutdown {
@@ -90,12 +96,8 @@ fn join_token(args: &UpArgs, data: &DataDir) -> Result<(Option<String>, bool), C
     Ok((Some(text), false))
 }
 
-async fn run(mut args: UpArgs) -> Result<Shutdown, CliError> {
-    let dir = args
-        .data_dir
-        .clone()
-        .map_or_else(starling_cli::default_data_dir, Ok)?;
-    let data = DataDir::open(&dir).map_err(failed)?;
+async fn run(mut args: UpArgs, dir: &Path) -> Result<Shutdown, CliError> {
+    let data = DataDir::open(dir).map_err(failed)?;
     let (token, was_left) = join_token(&args, &data)?;
     args.join = token;
     let (store, mut saved) = admission::open_store(&data, &args)?;

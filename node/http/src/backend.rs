@@ -1,6 +1,8 @@
 //! The interface between the HTTP server and the rest of the daemon. Tests run the real server with a fake backend.
 
 #[doc(hidden)]
+pub mod problems;
+#[doc(hidden)]
 pub mod projects;
 mod refs;
 
@@ -547,6 +549,12 @@ pub trait Backend: Send + Sync + 'static {
     /// `None` if the backend stores no declarations.
     #[doc(hidden)]
     fn declarations(&self) -> Option<&dyn projects::Projects> {
+        None
+    }
+
+    /// `None` if the backend has only the problems that its lists show.
+    #[doc(hidden)]
+    fn problems(&self) -> Option<&dyn problems::Problems> {
         None
     }
 

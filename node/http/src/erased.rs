@@ -18,6 +18,7 @@ use starling_content::{Part, Store};
 use starling_spec::JobSpec;
 use starling_types::NodeId;
 
+use crate::backend::problems::Problems;
 use crate::backend::projects::Projects;
 use crate::backend::{Backend, JobRef, LogsOf, OfferAnswer, StopTarget, TaskRef, VolumeChange};
 
@@ -31,6 +32,7 @@ macro_rules! erased_backend {
         pub(crate) trait ErasedBackend: Send + Sync {
             fn store(&self) -> &Store;
             fn declarations(&self) -> Option<&dyn Projects>;
+            fn problems(&self) -> Option<&dyn Problems>;
             $(fn $method(&self, $($argument: $type),*) -> Reply<'_, $output>;)*
         }
 
@@ -41,6 +43,10 @@ macro_rules! erased_backend {
 
             fn declarations(&self) -> Option<&dyn Projects> {
                 Backend::declarations(self)
+            }
+
+            fn problems(&self) -> Option<&dyn Problems> {
+                Backend::problems(self)
             }
 
             $(fn $method(&self, $($argument: $type),*) -> Reply<'_, $output> {

@@ -48,7 +48,7 @@ pub use from_spec::request_from_spec;
 pub use project::{amount, check_project_name, project_settings};
 pub use schedule::fill_in_time_zone;
 #[doc(hidden)]
-pub use scheduling::scheduling_request;
+pub use scheduling::{host_paths, scheduling_request, snapshot_needs};
 pub use sharing::priority_view;
 pub use sizing::{cpu_range, is_retarget, memory_range, target_from_request};
 

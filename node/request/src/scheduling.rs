@@ -3,12 +3,64 @@
 use std::collections::BTreeSet;
 
 use starling_api::JobRequest;
-use starling_spec::{Batch, Container, CopyPolicy, JobSpec, Volume};
+use starling_api::whatif::SnapshotNeeds;
+use starling_spec::{Batch, Condition, Container, CopyPolicy, JobSpec, Volume};
 
 use crate::request_from_spec;
 
 /// Stands for the command and the image.
 const PLACEHOLDER: &str = "redacted";
+
+/// The directories and devices of its node that a job uses.
+fn host_data(spec: &JobSpec) -> impl Iterator<Item = &str> {
+    let mounts = spec
+        .containers()
+        .flat_map(|it| &it.volumes)
+        .map(|it| it.source.as_str());
+    let devices = spec
+        .containers()
+        .flat_map(|it| &it.runtime.devices)
+        .filter_map(|it| it.split(':').next());
+    let dir = spec.dir.as_deref().filter(|_| spec.container.is_none());
+    mounts
+        .chain(devices)
+        .chain(dir)
+        .filter(|it| it.starts_with('/'))
+}
+
+/// The absolute paths that a job needs on its node.
+pub fn host_paths(spec: &JobSpec) -> impl Iterator<Item = &str> {
+    let program = spec
+        .command
+        .first()
+        .filter(|it| spec.container.is_none() && it.starts_with('/'));
+    host_data(spec).chain(program.map(String::as_str))
+}
+
+/// The needs that a spec shows. Only the cluster knows which nodes meet them.
+pub fn snapshot_needs(spec: &JobSpec) -> SnapshotNeeds {
+    let awaited = spec
+        .after
+        .iter()
+        .filter(|it| it.condition != Condition::Succeeded)
+        .map(|it| &it.name);
+    SnapshotNeeds {
+        serves: spec.is_published()
+            || spec.ready.is_some()
+            || !spec.expose.is_empty()
+            || !spec.ports().is_empty(),
+        services: spec
+            .services
+            .iter()
+            .chain(awaited)
+            .map(|it| spec.resolve_name(it))
+            .collect(),
+        host_paths: host_paths(spec).next().is_some(),
+        host_data: host_data(spec).next().is_some(),
+        secrets: !spec.secrets.is_empty(),
+        ..SnapshotNeeds::default()
+    }
+}
 
 /// A valid request that is scheduled like `spec`. It has only the fields that are listed here, so a new field with
 /// sensitive text stays out of it. The size is fixed at the present one, and a virtual machine becomes a process.

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_api::text::qualified;
-use starling_api::whatif::{FORMAT, Snapshot, SnapshotJob, SnapshotNode, SnapshotVolume};
+use starling_api::whatif::{
+    FORMAT, Snapshot, SnapshotJob, SnapshotNeeds, SnapshotNode, SnapshotVolume,
+};
 use starling_api::{LinkRoute, clipped};
 use starling_placement::{CellEstimate, ClassId, Learned, Resources};
 use starling_request::spec_from_request;
@@ -35,6 +37,8 @@ pub(crate) struct Cluster {
     pub(crate) volumes: Vec<SnapshotVolume>,
     pub(crate) projects: Vec<ProjectEntry>,
     pub(crate) classes: Arc<Learned>,
+    /// The nodes whose jobs are missing.
+    pub(crate) silent: Vec<String>,
 }
 
 #[derive(Clone)]
@@ -54,6 +58,7 @@ pub(crate) struct Job {
     pub(crate) owners: Vec<NodeId>,
     pub(crate) actor: NodeId,
     pub(crate) is_published: bool,
+    pub(crate) needs: Option<SnapshotNeeds>,
     pub(crate) startup: Duration,
     pub(crate) waits: Waits,
     /// The real index, the node and the size of each placed task. The simulation numbers them from 0.
@@ -102,6 +107,7 @@ impl Job {
             owners: Vec::new(),
             actor: NodeId([0; 32]),
             is_published: job.published,
+            needs: job.needs.clone(),
             startup: Duration::from_millis(startup_ms.into()),
             waits,
             placed: Vec::new(),
@@ -138,6 +144,7 @@ impl Cluster {
             volumes: snapshot.volumes.clone(),
             projects: projects.collect(),
             classes: Arc::new(classes(snapshot)),
+            silent: snapshot.silent.clone(),
         };
         for node in &snapshot.nodes {
             cluster.insert(node.clone(), false)?;

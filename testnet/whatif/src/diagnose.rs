@@ -17,7 +17,7 @@ use crate::trial::{Fault, FaultKind, Trial};
 use crate::waits::{MAX_WAIT, Waits};
 
 /// The kind of cause, the cause and the remedy.
-type Diagnosis = (Cause, String, String);
+pub(crate) type Diagnosis = (Cause, String, String);
 
 /// Maximum number of pairs of nodes that a message names.
 const MAX_PAIRS: usize = 3;
@@ -71,15 +71,21 @@ impl Trial<'_> {
         }
     }
 
+    pub(crate) fn remaining(&self) -> Vec<&Machine> {
+        self.world
+            .machines
+            .iter()
+            .filter(|it| it.engine.is_some() && !self.lost.contains(&it.node))
+            .collect()
+    }
+
     pub(crate) fn diagnose(&self, job: &Job) -> Diagnosis {
         let spec = &*job.spec;
         if self.engines().next().is_none() {
             let remedy = "add a second node with `starling token` and `starling join`";
             return (Cause::Capacity, "no node remains".into(), remedy.into());
         }
-        let remaining = self.world.machines.iter();
-        let remaining = remaining.filter(|it| it.engine.is_some() && !self.lost.contains(&it.node));
-        let remaining: Vec<&Machine> = remaining.collect();
+        let remaining = self.remaining();
         let replace_after = job.waits.replace_after;
         unmet_constraints(spec, &remaining)
             .or_else(|| self.lost_volume(job))
@@ -99,7 +105,7 @@ impl Trial<'_> {
             })
     }
 
-    fn lost_volume(&self, job: &Job) -> Option<Diagnosis> {
+    pub(crate) fn lost_volume(&self, job: &Job) -> Option<Diagnosis> {
         let stranded = self.stranded(&job.spec);
         if let Some((volume, home)) = stranded.iter().find(|(name, _)| !self.has_copy(name)) {
             let reason =
@@ -146,7 +152,11 @@ impl Trial<'_> {
     }
 
     /// The resource that the closest candidate lacks, even after it has preempted all tasks of lower priority.
-    fn missing_capacity(&self, job: &Job, mut nodes: Vec<&Machine>) -> Option<Diagnosis> {
+    pub(crate) fn missing_capacity(
+        &self,
+        job: &Job,
+        mut nodes: Vec<&Machine>,
+    ) -> Option<Diagnosis> {
         let (spec, need) = (&*job.spec, job.spec.need);
         let is_exclusive =
             !spec.reserved_ports().is_empty() || spec.sharing.apart.contains(&spec.name);
@@ -296,13 +306,13 @@ impl Trial<'_> {
     }
 }
 
-fn meets(constraints: &[Constraint], machine: &Machine) -> bool {
+pub(crate) fn meets(constraints: &[Constraint], machine: &Machine) -> bool {
     constraints
         .iter()
         .all(|it| it.met_by(&machine.fixed.labels))
 }
 
-fn unmet_constraints(spec: &JobSpec, remaining: &[&Machine]) -> Option<Diagnosis> {
+pub(crate) fn unmet_constraints(spec: &JobSpec, remaining: &[&Machine]) -> Option<Diagnosis> {
     if remaining.iter().any(|it| meets(&spec.constraints, it)) {
         return None;
     }

@@ -15,6 +15,7 @@ mod apply;
 mod boot;
 mod cluster;
 mod diagnose;
+mod needs;
 mod outcome;
 mod trial;
 mod waits;

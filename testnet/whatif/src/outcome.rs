@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_api::whatif::{
-    PredictedMove, PredictedOutage, PredictedOutcome, PredictedPreemption, PredictedPromotion,
+    PredictedMove, PredictedOutcome, PredictedPreemption, PredictedPromotion,
 };
 use starling_engine::EventKind;
-use starling_wire::{NodeId, Restart, TaskId, Time};
+use starling_wire::{JobId, NodeId, Restart, TaskId, Time};
 
 use crate::boot::SNAPSHOT_TIME;
 use crate::cluster::Job;
@@ -17,7 +17,9 @@ use crate::waits;
 /// The state before an event.
 pub(crate) struct Baseline {
     pub(crate) at: Time,
-    running: BTreeMap<TaskId, NodeId>,
+    /// The jobs without tasks that could start one.
+    pub(crate) startable: BTreeSet<JobId>,
+    pub(crate) running: BTreeMap<TaskId, NodeId>,
     /// The number of tasks that each job should have afterwards, by position.
     wanted: BTreeMap<usize, u32>,
     homes: BTreeMap<String, NodeId>,
@@ -33,6 +35,7 @@ impl Baseline {
         let homes = trial.engines().take(1).flat_map(|engine| engine.volumes());
         Self {
             at: trial.world.now(),
+            startable: trial.startable(),
             wanted: trial.counts(&running),
             running,
             homes: homes
@@ -115,7 +118,7 @@ impl Trial<'_> {
         real.chain(free).nth(task.index as usize)
     }
 
-    fn task_name(&self, task: TaskId) -> String {
+    pub(crate) fn task_name(&self, task: TaskId) -> String {
         let label = &self.jobs[self.positions[&task.job]].label;
         let index = self.index_of(task);
         index.map_or_else(|| label.clone(), |index| format!("{label}.{index}"))
@@ -144,22 +147,14 @@ impl Trial<'_> {
             if tasks.any(|(task, it)| task.job == job.id && it.ended.is_none()) {
                 reason += "; its tasks behind the partition keep running";
             }
-            PredictedOutage {
-                job: job.label.clone(),
-                service: job.spec.restart == Restart::Always,
-                running,
-                wanted,
-                cause,
-                reason,
-                remedy,
-            }
+            job.outage(running, wanted, (cause, reason, remedy))
         });
         let mut down: Vec<_> = down.collect();
         down.sort_by(|a, b| (b.service, &a.job).cmp(&(a.service, &b.job)));
         let mut moves = self.moves(before, fault.is_some());
         moves.sort_by(|a, b| (a.ready_ms, &a.task).cmp(&(b.ready_ms, &b.task)));
         let stopped = self.stopped.iter().filter(|_| fault.is_none());
-        PredictedOutcome {
+        let mut outcome = PredictedOutcome {
             event: fault.map(describe).unwrap_or_default(),
             lost: self
                 .cluster
@@ -169,13 +164,15 @@ impl Trial<'_> {
             moves,
             preempted: preempted.collect(),
             promoted: self.promoted(before),
-            problems: fault
-                .map(|it| self.problems(it, before, &down))
-                .unwrap_or_default(),
             down,
-            uncertain: Vec::new(),
             stopped: stopped.map(|at| self.jobs[*at].label.clone()).collect(),
+            ..PredictedOutcome::default()
+        };
+        if let Some(fault) = fault {
+            self.check_needs(before, &mut outcome);
+            outcome.problems = self.problems(fault, before, &outcome.down);
         }
+        outcome
     }
 
     /// The time that the simulation skipped while a task of this job waited for its lost node.

@@ -426,3 +426,80 @@ fn errors_name_their_cause() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+fn with_needs(job: String, needs: &str) -> String {
+    job + &format!("needs = {{ {needs} }}\n")
+}
+
+#[test]
+fn a_task_that_lacks_a_secret_a_path_or_a_service_stays_down() {
+    let cluster = [
+        nodes(&[""; 3]),
+        with_needs(
+            service("db", "a", ""),
+            "secrets = true, secret_holders = [['a', 'b'], ['a']]",
+        ),
+        with_needs(service("api", "b", ""), "services = ['db']"),
+        with_needs(service("web", "bc", ""), "services = ['api', 'web']"),
+        with_needs(
+            service("radio", "c", ""),
+            "host_paths = true, nodes_with_paths = ['c']",
+        ),
+        with_needs(
+            service("stays", "b", ""),
+            "secrets = true, secret_holders = [['a']]",
+        ),
+    ];
+    assert_weaknesses(
+        &cluster,
+        &[
+            ("a", Cause::Dependency, "api"),
+            ("a", Cause::Secret, "db"),
+            ("a", Cause::Dependency, "web"),
+            ("c", Cause::HostPath, "radio"),
+        ],
+    );
+    assert_eq!(down(&cluster, "a").recovery_ms, None);
+}
+
+#[test]
+fn sleepers_schedules_and_retried_servers_need_their_node() {
+    let pinned = "constraints = ['name=a']";
+    let cluster = [
+        nodes(&[""; 3]),
+        job("backup", "", &format!("schedule = '@daily', {pinned}")),
+        job("free", "", "schedule = '@daily'"),
+        job("server", "a", &format!("restart = 'on-failure', {pinned}")),
+        service("unscaled", "", pinned),
+        with_needs(service("wiki", "", pinned), "asleep = true"),
+    ];
+    assert_weaknesses(
+        &cluster,
+        &["backup", "server", "wiki"].map(|job| ("a", Cause::Pinned, job)),
+    );
+}
+
+#[test]
+fn unknown_needs_are_named() {
+    for (needs, count) in [
+        ("secrets = true", 1),
+        ("worker_image = true", 1),
+        ("host_paths = true", 1),
+        ("host_paths = true, nodes_with_paths = ['a', 'b']", 1),
+        ("host_paths = true, nodes_with_paths = ['a', 'b', 'c']", 0),
+        (
+            "host_paths = true, host_data = true, nodes_with_paths = ['a', 'b', 'c']",
+            1,
+        ),
+    ] {
+        let outcome = down(
+            &[nodes(&[""; 3]), with_needs(service("app", "a", ""), needs)],
+            "a",
+        );
+        assert_eq!(
+            (outcome.down.len(), outcome.unchecked.len()),
+            (0, count),
+            "{needs}"
+        );
+    }
+}

@@ -26,7 +26,7 @@ struct Score {
     measured_ms: Option<u64>,
 }
 
-/// A job that loses tasks.
+/// A job that loses tasks, or is predicted to be down for another reason.
 #[derive(Debug, Serialize)]
 struct JobScore {
     job: String,
@@ -115,7 +115,9 @@ impl Scorecard {
         Self {
             nodes,
             detection: predicted(outcome.detected_ms),
-            jobs: jobs.filter(|job| !job.lost.is_empty()).collect(),
+            jobs: jobs
+                .filter(|job| !job.lost.is_empty() || job.reason.is_some())
+                .collect(),
         }
     }
 
@@ -127,15 +129,19 @@ impl Scorecard {
             all.iter()
                 .any(|node| node.state == NodeState::Dead && nodes.contains(&node.id))
         });
-        let jobs = self.jobs.iter_mut().map(|job| {
-            let (id, lost) = (&job.id, &job.lost);
-            job.recovery.measure(began, async move || {
-                client.job(id).await.is_ok_and(|job| {
-                    let mut tasks = job.tasks.iter().filter(|task| lost.contains(&task.index));
-                    tasks.all(|task| has_recovered(task, nodes))
+        let jobs = self
+            .jobs
+            .iter_mut()
+            .filter(|job| !job.lost.is_empty())
+            .map(|job| {
+                let (id, lost) = (&job.id, &job.lost);
+                job.recovery.measure(began, async move || {
+                    client.job(id).await.is_ok_and(|job| {
+                        let mut tasks = job.tasks.iter().filter(|task| lost.contains(&task.index));
+                        tasks.all(|task| has_recovered(task, nodes))
+                    })
                 })
-            })
-        });
+            });
         // Scores that are still open at the end of the fault stay empty.
         let _ = timeout(length, async { tokio::join!(detection, join_all(jobs)) }).await;
     }
@@ -143,25 +149,27 @@ impl Scorecard {
     pub(super) fn render(&self, length: Duration, style: Style) -> String {
         let late = format!("not within {}", span(millis(length)));
         let mut rows = Rows::new(&["MEASURE", "LOST TASKS", "MEASURED", "~PREDICTED"]);
-        let mut row = |name: String, lost: String, score: Score, reason: Option<&str>| {
-            let never =
-                || reason.map_or_else(|| "never".to_owned(), |it| format!("stays down: {it}"));
-            let measured = score.measured_ms.map_or_else(|| late.clone(), span);
-            rows.row(
-                Tone::Plain,
-                [
-                    name,
-                    lost,
-                    measured,
-                    score.predicted_ms.map_or_else(never, span),
-                ],
-            );
-        };
+        let mut row =
+            |name: String, lost: String, score: Score, reason: Option<&str>, missing: &str| {
+                let never =
+                    || reason.map_or_else(|| "never".to_owned(), |it| format!("stays down: {it}"));
+                let measured = score.measured_ms.map_or_else(|| missing.to_owned(), span);
+                rows.row(
+                    Tone::Plain,
+                    [
+                        name,
+                        lost,
+                        measured,
+                        score.predicted_ms.map_or_else(never, span),
+                    ],
+                );
+            };
         row(
             "detection time".to_owned(),
             String::new(),
             self.detection,
             None,
+            &late,
         );
         for job in &self.jobs {
             let lost = format!("{} of {}", job.lost.len(), job.tasks);
@@ -170,6 +178,11 @@ impl Scorecard {
                 lost,
                 job.recovery,
                 job.reason.as_deref(),
+                if job.lost.is_empty() {
+                    "not measured"
+                } else {
+                    &late
+                },
             );
         }
         rows.render(style)

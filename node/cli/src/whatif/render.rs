@@ -1,5 +1,7 @@
 //! Predictions as text.
 
+use std::collections::BTreeSet;
+
 use starling_api::text::span;
 use starling_api::whatif::{PredictedOutcome, Prediction, Weakness};
 
@@ -19,8 +21,22 @@ pub(super) fn prediction(prediction: &Prediction, style: Style) -> String {
     if !prediction.losses.is_empty() {
         blocks.extend(weaknesses(prediction, style));
     }
+    let mut page = Page::new(style);
+    for text in unchecked(prediction) {
+        page.fact("Not checked", text);
+    }
+    blocks.extend(Some(page.finish()).filter(|it| !it.trim().is_empty()));
     let blocks: Vec<&str> = blocks.iter().map(|block| block.trim_end()).collect();
     blocks.join("\n\n")
+}
+
+fn unchecked(prediction: &Prediction) -> BTreeSet<&String> {
+    prediction
+        .outcome
+        .iter()
+        .chain(&prediction.losses)
+        .flat_map(|it| &it.unchecked)
+        .collect()
 }
 
 fn table(rows: &Rows, style: Style) -> Option<String> {
@@ -116,6 +132,7 @@ fn down(outcome: &PredictedOutcome) -> String {
         running => format!("{} ({} of {})", it.job, it.wanted - running, it.wanted),
     });
     match jobs.collect::<Vec<_>>() {
+        jobs if jobs.is_empty() && !outcome.unchecked.is_empty() => "not checked".to_owned(),
         jobs if jobs.is_empty() => "nothing".to_owned(),
         jobs => jobs.join(", "),
     }
@@ -152,6 +169,10 @@ fn weaknesses(prediction: &Prediction, style: Style) -> Vec<String> {
         ""
     };
     let heading = match points.len() {
+        0 if !unchecked(prediction).is_empty() => style.paint(
+            Tone::Busy,
+            "The result is incomplete: some jobs could not be checked.",
+        ),
         0 => style.paint(Tone::Good, &format!("No single point of failure{when}.")),
         number => {
             let plural = if number == 1 { "" } else { "s" };

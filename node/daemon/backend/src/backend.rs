@@ -19,6 +19,7 @@ use starling_api::{
 use starling_content::{Part, Store};
 use starling_engine::declared::Edit;
 use starling_http::backend::OfferAnswer;
+use starling_http::backend::problems::Problems;
 use starling_http::backend::projects::Projects;
 use starling_http::{Backend, JobRef, Listeners, LogsOf, StopTarget, TaskRef, VolumeChange};
 use starling_peer::batch::BatchRequest;
@@ -117,6 +118,9 @@ impl Backend for Cluster {
     async fn jobs(&self) -> Result<Answer<JobSummary>, ApiError> {
         let local = self.local.jobs().await?;
         let (answers, silent) = self.job_lists(&call::Jobs, &local).await?;
+        let responsive = std::iter::once(self.net.node())
+            .chain(answers.iter().map(|it| it.0))
+            .collect();
         let remote = answers
             .into_iter()
             .map(|(node, jobs)| (node.to_string(), jobs));
@@ -124,18 +128,23 @@ impl Backend for Cluster {
         let mut items = merge_jobs_by_owner(reports);
         items.sort_by(|a, b| (b.submitted_at_ms, &b.id).cmp(&(a.submitted_at_ms, &a.id)));
         runs::add_last_runs(&mut items);
+        self.add_checks_to_jobs(&mut items, responsive).await;
         Ok(Answer { items, silent })
     }
 
     async fn job(&self, job: JobRef, tasks: bool) -> Result<JobDetail, ApiError> {
         let (id, owner) = self.find(&job).await?;
-        self.job_from(id, &owner, tasks).await
+        let mut job = self.job_from(id, &owner, tasks).await?;
+        let failures = self.add_checks_to_tasks(&mut job.tasks).await;
+        crate::checks::add_to_health(&mut job.summary, &failures);
+        Ok(job)
     }
 
     async fn job_of_task(&self, task: TaskRef) -> Result<JobDetail, ApiError> {
         let (id, owner) = self.find(&task.job).await?;
         let mut job = self.job_from(id, &owner, false).await?;
         job.tasks = self.tasks_from(id, &owner, vec![task.index]).await?;
+        self.add_checks_to_tasks(&mut job.tasks).await;
         Ok(job)
     }
 
@@ -225,6 +234,7 @@ impl Backend for Cluster {
     }
 
     async fn traefik(&self) -> Result<TraefikView, ApiError> {
+        self.local.handle.notes().proxy_polled_at = Some(tokio::time::Instant::now());
         starling_ingress::traefik(&self.local.for_ingress()).await
     }
 
@@ -471,6 +481,10 @@ impl Backend for Cluster {
     }
 
     fn declarations(&self) -> Option<&dyn Projects> {
+        Some(self)
+    }
+
+    fn problems(&self) -> Option<&dyn Problems> {
         Some(self)
     }
 

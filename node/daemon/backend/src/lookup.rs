@@ -157,9 +157,10 @@ impl Cluster {
         let (me, actor) = self.local.read(actor).await?;
         let actor = match actor {
             Some(actor) => actor,
+            // A peer may still name this node for a job that was removed here.
             None => match self.owner_from_peers(id).await? {
-                Some(actor) => actor,
-                None => return Ok(None),
+                Some(actor) if actor != me => actor,
+                _ => return Ok(None),
             },
         };
         if actor == me {

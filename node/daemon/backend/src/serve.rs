@@ -97,6 +97,7 @@ pub(crate) trait Plain: Call<Reply: DeserializeOwned> + Send {
 macro_rules! plain_calls {
     ($local:ident: $($name:ident $(($($arg:ident),*))? $({$($field:ident),*})? => $answer:expr,)*) => {
         $(impl Plain for call::$name {
+            #[allow(unused_variables)] // Not every call reads the node.
             fn answer(self, $local: &NodeService) -> BoxFuture<'_, Result<Self::Reply, ApiError>> {
                 let Self $(($($arg),*))? $({$($field),*})? = self;
                 Box::pin(async move { $answer.await })
@@ -143,6 +144,11 @@ plain_calls! {
     Trigger(job) => local.trigger(job),
     ExecInput { session, input } => local.sessions.send_input(session, input),
     Snapshot => local.snapshot_part(),
+    Requirements => local.read(starling_views::snapshot::requirements),
+    MissingPaths(paths) => crate::snapshot::missing_paths(paths),
+    Findings { declared } => local.findings(declared),
+    FailedChecks => ready(Ok(local.failed_checks())),
+    RemoveJob(job) => local.remove_job(job),
     Projects => local.read(sharing::projects),
     Allocations => local.read(sharing::allocations),
     Rebalance(job) => local.rebalance(job),

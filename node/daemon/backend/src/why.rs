@@ -18,6 +18,11 @@ impl Cluster {
                 why.waits_for = self.local.secrets.waits_for(host, id).await;
             }
         }
+        if why.state == TaskState::Running && why.waits_for.is_none() {
+            let mut tasks = self.tasks_from(id.job, &owner, vec![id.index]).await?;
+            self.add_checks_to_tasks(&mut tasks).await;
+            why.waits_for = tasks.pop().and_then(|it| it.waits_for);
+        }
         if why.decided_at_ms.is_some() || why.state == TaskState::Pending {
             return Ok(why);
         }

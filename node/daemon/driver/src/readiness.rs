@@ -29,6 +29,8 @@ const FAILURES: u32 = 3;
 /// Maximum size of a response body in bytes.
 const MAX_RESPONSE: usize = 1 << 20;
 
+/// Maximum length of the noted cause of a failure, in characters.
+const MAX_CAUSE: usize = 300;
 /// Health check defaults, as in container runtimes. Intervals are in milliseconds.
 const HEALTH_INTERVAL_MS: u32 = 30_000;
 const HEALTH_RETRIES: u32 = 3;
@@ -55,6 +57,8 @@ pub async fn check(engine: Handle, executors: Executors, events: mpsc::Sender<Ex
     let mut healthy: BTreeMap<Key, Arc<AtomicBool>> = BTreeMap::new();
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT));
     let mut changes = engine.task_changes();
+    // Tasks that have outlived the previous daemon are unready until their first check.
+    changes.mark_changed();
     while !events.is_closed() {
         let interval = match known.is_empty() {
             true => POLL_INTERVAL.1,
@@ -74,6 +78,10 @@ pub async fn check(engine: Handle, executors: Executors, events: mpsc::Sender<Ex
             stays
         });
         healthy.retain(|key, _| due.contains_key(&(*key, true)));
+        engine
+            .notes()
+            .failed_checks
+            .retain(|key, _| due.contains_key(key));
         // In reverse, so that a task's health check is known before its readiness check.
         for ((key, is_health), kind) in due.into_iter().rev() {
             if is_health {
@@ -81,6 +89,8 @@ pub async fn check(engine: Handle, executors: Executors, events: mpsc::Sender<Ex
             }
             let probe = Probe {
                 key,
+                is_health,
+                engine: engine.clone(),
                 executors: executors.clone(),
                 permits: Arc::clone(&permits),
                 target: kind.1,
@@ -164,6 +174,8 @@ impl ProbeTarget {
 /// Probes one allocation.
 struct Probe {
     key: Key,
+    is_health: bool,
+    engine: Handle,
     target: ProbeTarget,
     executors: Executors,
     permits: Arc<Semaphore>,
@@ -301,7 +313,16 @@ impl Probe {
         let answer = self
             .executors
             .check_within(self.key, within, || self.answers());
-        answer.await.ok_or_else(late)?
+        let result = answer.await.unwrap_or_else(|| Err(late()));
+        let (failed, key) = (
+            &mut self.engine.notes().failed_checks,
+            (self.key, self.is_health),
+        );
+        match &result {
+            Ok(()) => failed.remove(&key),
+            Err(cause) => failed.insert(key, cause.chars().take(MAX_CAUSE).collect()),
+        };
+        result
     }
 
     async fn answers(&self) -> Result<(), String> {

@@ -4,21 +4,51 @@ use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 /// Maximum time for the new program to check the configuration.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The variables that pass a [`Fallback`] to the next daemon.
+const FALLBACK_FILE: &str = "STARLING_RELOAD_FALLBACK";
+const FALLBACK_CAUSE: &str = "STARLING_RELOAD_ERROR";
+
+/// The configuration before a reload. Some values, such as a port that is in use, fail only when the daemon starts.
+#[derive(Debug)]
+pub struct Fallback {
+    pub file: PathBuf,
+    /// Why the new configuration has failed. If set, the file applies instead.
+    pub cause: Option<String>,
+}
+
+impl Fallback {
+    /// The fallback that the previous daemon of this process has left.
+    pub fn inherited() -> Option<Self> {
+        Some(Self {
+            file: std::env::var_os(FALLBACK_FILE)?.into(),
+            cause: std::env::var(FALLBACK_CAUSE).ok(),
+        })
+    }
+}
+
+fn command(exe: &Path, fallback: Option<Fallback>) -> std::process::Command {
+    let mut command = std::process::Command::new(exe);
+    command.env_remove(FALLBACK_FILE).env_remove(FALLBACK_CAUSE);
+    if let Some(Fallback { file, cause }) = fallback {
+        command
+            .env(FALLBACK_FILE, file)
+            .envs(cause.map(|it| (FALLBACK_CAUSE, it)));
+    }
+    command
+}
+
 /// Executes the binary now at `exe`.
 /// Returns only on failure; the service manager then restarts the daemon.
-pub fn begin_anew(exe: &Path, sockets: Option<OwnedFd>) -> io::Error {
+pub fn begin_anew(exe: &Path, sockets: Option<OwnedFd>, fallback: Option<Fallback>) -> io::Error {
     let input = sockets.map_or_else(Stdio::inherit, Stdio::from);
-    let error = std::process::Command::new(exe)
-        .args(arguments())
-        .stdin(input)
-        .exec();
+    let error = command(exe, fallback).args(arguments()).stdin(input).exec();
     io::Error::other(format!("{}: {error}", exe.display()))
 }
 
@@ -41,7 +71,7 @@ fn arguments() -> Vec<OsString> {
 /// Asks the binary now at `exe` whether it accepts the configuration.
 pub async fn check(exe: &Path) -> io::Result<()> {
     let run = async |flags: Vec<OsString>| {
-        let mut command = tokio::process::Command::new(exe);
+        let mut command = tokio::process::Command::from(command(exe, None));
         command
             .args(["config", "check"])
             .args(flags)

@@ -13,8 +13,10 @@ use std::{fs, io};
 use rustls::pki_types::UnixTime;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use starling_api::HealthLevel;
 
 use crate::certificate::Certificate;
+use crate::schedule::expires_soon;
 pub(crate) use own::OwnCertificates;
 use provided::Provided;
 pub(crate) use stored::CertificateDir;
@@ -36,6 +38,8 @@ struct CertificateSet {
     ordered: BTreeMap<String, Arc<Certificate>>,
     /// Whether this node has a usable CA.
     can_order: bool,
+    /// The cause of the last failed order of each host, until it has a new certificate.
+    failures: BTreeMap<String, String>,
 }
 
 impl CertificateSet {
@@ -138,9 +142,40 @@ impl Certificates {
 
     pub(crate) fn add_ordered(&self, host: String, certificate: Certificate) {
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        known.failures.remove(&host);
         if known.ordered.len() < MAX || known.ordered.contains_key(&host) {
             known.ordered.insert(host, Arc::new(certificate));
         }
+    }
+
+    pub(crate) fn note_failure(&self, host: &str, cause: &str) {
+        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if known.failures.len() >= MAX {
+            known.failures.pop_first();
+        }
+        known.failures.insert(host.to_owned(), cause.to_owned());
+    }
+
+    /// Describes why HTTPS for a host fails, or soon will.
+    pub(crate) fn problem(&self, host: &str, now: u64) -> Option<(HealthLevel, String)> {
+        let failure = self
+            .0
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .failures
+            .get(host)
+            .cloned();
+        let failure = failure.filter(|_| !self.has_own(host, now));
+        let (level, state) = match self.find_at(host, now).map(|it| it.validity) {
+            Some((_, until)) if until <= now => (HealthLevel::Error, "has expired"),
+            Some((from, _)) if now < from => (HealthLevel::Error, "is not valid yet"),
+            Some(validity) if expires_soon(validity, now) => (HealthLevel::Warning, "expires soon"),
+            _ if failure.is_none() => return None,
+            Some(_) => (HealthLevel::Warning, "cannot be renewed"),
+            None => (HealthLevel::Error, "cannot be obtained"),
+        };
+        let cause = failure.map(|it| format!(": {it}")).unwrap_or_default();
+        Some((level, format!("the certificate for {host} {state}{cause}")))
     }
 
     pub(crate) fn forget_ordered(&self, host: &str) {
@@ -214,6 +249,33 @@ mod tests {
         all.set_own(vec![current.into(), next.into()]);
         let is_next = |now| all.find_at("a.b", now).unwrap().validity.0 == start;
         assert!(!is_next(start - 1) && is_next(start));
+    }
+
+    #[test]
+    fn a_failed_order_is_a_problem_until_there_is_a_new_certificate() {
+        let (all, certificate) = (
+            Certificates::default(),
+            Certificate::read(pem(&["a.b"], 2100)).unwrap(),
+        );
+        let ((from, until), level) = (certificate.validity, |now| {
+            all.problem("a.b", now).map(|it| it.0)
+        });
+        assert_eq!(level(from), None);
+        all.note_failure("a.b", "refused");
+        assert_eq!(level(from), Some(HealthLevel::Error));
+        all.add_ordered("a.b".into(), certificate);
+        assert_eq!(
+            [from, until - 1, until].map(level),
+            [None, Some(HealthLevel::Warning), Some(HealthLevel::Error)]
+        );
+        assert_eq!(level(from - 1), Some(HealthLevel::Error));
+        all.note_failure("a.b", "refused");
+        assert!(
+            all.problem("a.b", from)
+                .unwrap()
+                .1
+                .ends_with("cannot be renewed: refused")
+        );
     }
 
     #[test]

@@ -148,6 +148,15 @@ impl Ingress {
         ordered.map(|(host, one)| (host, one.validity.1)).collect()
     }
 
+    /// The problems of the certificates of published hosts. `now` is in seconds since 1970.
+    pub fn certificate_problems(&self, now: u64) -> Vec<(starling_api::HealthLevel, String)> {
+        self.hosts()
+            .current()
+            .iter()
+            .filter_map(|host| self.certificates().problem(host, now))
+            .collect()
+    }
+
     fn count(&self, status: StatusCode) {
         let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES);
         self.0.answers[class - 1].fetch_add(1, Ordering::Relaxed);

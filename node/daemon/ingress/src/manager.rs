@@ -142,6 +142,9 @@ impl CertificateManager {
             }
         }
         let report = own.contents.report(&own.path);
+        self.local.handle.notes().certificates_error = report
+            .clone()
+            .filter(|_| own.contents.certificates().is_empty());
         let previous = std::mem::replace(&mut own.reported, report.clone());
         if let Some(report) = report.filter(|report| Some(report) != previous.as_ref()) {
             let text = format!("certificates: {report}");

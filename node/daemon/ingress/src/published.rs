@@ -46,6 +46,16 @@ impl Hosts {
         hosts.keys().cloned().collect()
     }
 
+    /// The hosts that still have a route.
+    pub(crate) fn current(&self) -> Vec<String> {
+        let hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        hosts
+            .iter()
+            .filter(|(_, seen)| seen.elapsed() < 8 * RECORD_INTERVAL)
+            .map(|(host, _)| host.clone())
+            .collect()
+    }
+
     fn record(&self, now: Instant, routes: &[Route]) {
         let mut hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         hosts.retain(|_, seen| *seen + HOST_TTL > now);

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use starling_api::{ApiError, Event, TaskState, WhyView, codes};
@@ -16,6 +16,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::history::{History, Record};
 use crate::latency::Latency;
+use crate::notes::Notes;
 use crate::traces::Tracer;
 
 /// Capacity of the driver's request queue.
@@ -67,6 +68,7 @@ pub struct Handle {
     pub events: EventLog,
     /// Whether the daemon restarts after shutting down.
     restarts: Arc<AtomicBool>,
+    notes: Arc<Mutex<Notes>>,
     task_changes: watch::Sender<()>,
     roster: watch::Sender<Arc<Roster>>,
 }
@@ -78,10 +80,15 @@ impl Handle {
             requests,
             events,
             restarts: Arc::default(),
+            notes: Arc::default(),
             task_changes: watch::Sender::new(()),
             roster: watch::Sender::default(),
         };
         (handle, receiver)
+    }
+
+    pub fn notes(&self) -> MutexGuard<'_, Notes> {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a command to the engine and waits for the reply.

@@ -9,5 +9,6 @@ pub mod handle;
 pub mod history;
 pub mod identity;
 pub mod latency;
+pub mod notes;
 pub mod timeouts;
 pub mod traces;

@@ -5,8 +5,9 @@ use std::time::Duration;
 use serde::Serialize;
 use starling_api::{self as api, ApiError, ItemStream};
 use starling_content::Results as Files;
+use starling_views::findings::NodeFindings;
 use starling_views::partitions::PartitionReport;
-use starling_views::snapshot::SnapshotPart;
+use starling_views::snapshot::{JobRequirements, SnapshotPart};
 use starling_wire::{Digest, Epoch, JobId, JobSpec, NodeId, Sizing, TaskId, codec};
 
 use super::content::{ArchiveRequest, ContentRequest};
@@ -116,6 +117,11 @@ calls! {
     pub Batch(job: JobId, request: BatchRequest) -> u64;
     pub Offers(job: JobId, query: api::OfferQuery) -> api::Offers;
     pub Snapshot -> SnapshotPart;
+    pub Findings { declared: bool } -> NodeFindings;
+    pub FailedChecks -> Vec<(TaskId, String)>;
+    pub RemoveJob(job: JobId) -> ();
+    pub Requirements -> Vec<JobRequirements>;
+    pub MissingPaths(paths: Vec<String>) -> Vec<String>;
 }
 
 calls! {

@@ -165,6 +165,16 @@ pub enum PeerRequest {
     Snapshot,
     /// Asks an admin to admit the subject of a token's proof. Since version 10.
     Join { proof: InviteProof, name: String },
+    /// The node's part of the status, optionally with the declared services. Since version 12, as are those below.
+    Findings { declared: bool },
+    /// The causes of the failing checks on the node.
+    FailedChecks,
+    /// Deletes the node's record of a finished job.
+    RemoveJob(JobId),
+    /// The host paths and secrets of the jobs that the node acts for.
+    Requirements,
+    /// The paths among these that the node lacks.
+    MissingPaths(Vec<String>),
 }
 
 /// A request to a node that stores a volume's data.
@@ -213,6 +223,8 @@ pub(crate) const MAX_RESPONSE: usize = 64 << 20;
 
 /// Timeout for a short response, and for each further chunk of a long one.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a detail that must not delay a list.
+const DETAIL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for building a long response, such as a job with 100,000 tasks.
 const LONG_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for unpacking or renaming a volume.
@@ -241,6 +253,7 @@ impl PeerRequest {
             Self::Volume(VolumeRequest::Promote { .. } | VolumeRequest::Adopt { .. }) => {
                 RECOVERY_TIMEOUT
             }
+            Self::FailedChecks => DETAIL_TIMEOUT,
             Self::Offers(..) => RESPONSE_TIMEOUT.saturating_mul(2),
             _ => RESPONSE_TIMEOUT,
         }

@@ -5,17 +5,16 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use starling_api::ApiError;
-use starling_net::CallBytes;
 use starling_peer::caller::Caller;
 use starling_peer::{PeerRequest, open};
 use starling_wire::{Epoch, TaskId, Transport, codec};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _};
 use tokio_util::either::Either;
 
 use crate::directory::{Directory, LocatedEndpoint};
 use crate::meters::Counted;
+use crate::tunnel::Tunnel;
 
 /// Maximum size of the response to a connect request, in bytes.
 const MAX_RESPONSE: usize = 64 * 1024;
@@ -38,7 +37,7 @@ pub(crate) trait Channel: Sized + Send {
 }
 
 /// A TCP connection to a local task, or a tunnel to a remote one.
-pub type Stream = Either<TcpStream, Compat<CallBytes>>;
+pub type Stream = Either<TcpStream, Tunnel>;
 
 impl Channel for Stream {
     const TRANSPORT: Transport = Transport::Tcp;
@@ -100,7 +99,7 @@ pub(crate) async fn call(
     directory: &Directory,
     located: &LocatedEndpoint,
     request: &PeerRequest,
-) -> Result<Compat<CallBytes>, String> {
+) -> Result<Tunnel, String> {
     let error_text = |error: ApiError| error.message;
     let opened = open(directory.net(), located.node, request).await;
     let mut stream = opened.map_err(error_text)?;
@@ -112,7 +111,7 @@ pub(crate) async fn call(
     codec::decode_shared::<Result<(), ApiError>>(&answer, MAX_RESPONSE)
         .map_err(|error| error.to_string())?
         .map_err(error_text)?;
-    Ok(stream.into_bytes().compat())
+    Ok(directory.tunnel(stream.into_bytes()))
 }
 
 /// A connection to a task.

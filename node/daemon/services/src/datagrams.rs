@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures::{SinkExt as _, StreamExt as _};
 use hyper::body::Bytes;
-use starling_net::CallBytes;
 use starling_peer::PeerRequest;
 use starling_peer::caller::Caller;
 use starling_wire::Transport;
@@ -17,11 +16,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
-use tokio_util::compat::Compat;
 
 use crate::connection::{Channel, Connection, call};
 use crate::directory::{Directory, LocatedEndpoint};
 use crate::proxy::{Proxy, connect};
+use crate::tunnel::Tunnel;
 
 /// Maximum size of a datagram in bytes.
 const MAX_DATAGRAM: usize = 65_535;
@@ -38,21 +37,22 @@ pub(crate) enum Datagrams {
     /// A socket connected to a local task.
     Local(UdpSocket),
     /// A tunnel to another node, with a length prefix for each datagram.
-    Remote(Box<Framed<Compat<CallBytes>, LengthDelimitedCodec>>),
+    Remote(Box<Framed<Tunnel, LengthDelimitedCodec>>),
 }
 
 impl Datagrams {
-    pub(crate) fn remote(bytes: Compat<CallBytes>) -> Self {
+    pub(crate) fn remote(bytes: Tunnel) -> Self {
         let codec = LengthDelimitedCodec::builder()
             .length_field_type::<u16>()
             .max_frame_length(MAX_DATAGRAM)
             .new_codec();
-        Self::Remote(Box::new(Framed::new(bytes, codec)))
+        Self::Remote(Box::new(Framed::new(bytes.for_datagrams(), codec)))
     }
 
     async fn send(&mut self, datagram: Bytes) -> io::Result<()> {
         match self {
             Self::Local(socket) => socket.send(&datagram).await.map(drop),
+            Self::Remote(frames) if frames.get_ref().loses() => Ok(()),
             Self::Remote(frames) => frames.send(datagram).await,
         }
     }

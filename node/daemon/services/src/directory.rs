@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use starling_engine::sizing::Traffic;
 use starling_exec::TaskNetwork;
 use starling_local::handle::Handle;
+use starling_net::CallBytes;
 use starling_peer::Peers;
 use starling_peer::caller::Caller;
 use starling_wire::{JobId, NodeId};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, timeout};
+use tokio_util::compat::FuturesAsyncReadCompatExt as _;
 
 use crate::assignments::Ports;
 use crate::balance::{Attempts, Candidate, Location, Prefer, choose};
@@ -23,6 +25,7 @@ use crate::limit::ConnectionLimit;
 use crate::local::{LocalEndpoints, Ready};
 use crate::members;
 use crate::meters::{Meters, PendingRequest, Purpose, RecentRequests};
+use crate::tunnel::{Impairment, Tunnel};
 use crate::wait::{Waker, Wakers};
 use crate::workers::Confirmed;
 
@@ -70,6 +73,7 @@ struct Shared {
     /// The number of members to subscribe to. `None` until the member list has been read.
     members: watch::Sender<Option<usize>>,
     settled: OnceCell<()>,
+    faults: OnceLock<Arc<dyn Impairment>>,
 }
 
 /// Notifies of changes to the tasks in a [`Directory`].
@@ -130,6 +134,7 @@ impl Directory {
             follows: watch::Sender::new(false),
             members: watch::Sender::new(None),
             settled: OnceCell::new(),
+            faults: OnceLock::new(),
         };
         let directory = Self {
             shared: Arc::new(shared),
@@ -412,6 +417,15 @@ impl Directory {
 impl Directory {
     pub(crate) fn me(&self) -> NodeId {
         self.shared.me
+    }
+
+    /// Applies injected faults to the connections with other nodes.
+    pub fn impair_by(&self, faults: Arc<dyn Impairment>) {
+        self.shared.faults.get_or_init(|| faults);
+    }
+
+    pub(crate) fn tunnel(&self, bytes: CallBytes) -> Tunnel {
+        Tunnel::new(bytes.compat(), self.shared.faults.get().cloned())
     }
 
     pub(crate) fn net(&self) -> &dyn Peers {

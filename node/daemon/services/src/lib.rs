@@ -23,6 +23,7 @@
 mod addresses;
 mod assignments;
 mod balance;
+mod closed_ports;
 mod connection;
 mod datagrams;
 mod directory;
@@ -50,6 +51,7 @@ mod segment;
 mod serve;
 mod splice;
 pub mod task_port;
+mod tunnel;
 mod wait;
 mod workers;
 
@@ -72,6 +74,7 @@ pub use routes::{JobRoutes, RouteTable};
 use starling_exec::Executors;
 use starling_local::handle::Handle;
 use starling_peer::Peers;
+pub use tunnel::{Impairment, Tunnel};
 pub use wait::{Wait, WaitError};
 
 /// How long sockets of the previous daemon stay open without a user. The container runtime may be slow to respond.

@@ -282,6 +282,12 @@ impl LocalEndpoints {
         connected.map_err(|error| format!("{at}: {error}"))
     }
 
+    /// Whether the last connection to a TCP port succeeded.
+    pub(crate) fn has_accepted(&self, key: Key, port: u16) -> bool {
+        self.addresses()
+            .contains_key(&(key, (Transport::Tcp, port)))
+    }
+
     /// Opens a socket connected to a UDP port of a ready task. The error is a message for users.
     pub(crate) async fn exchange(&self, key: Key, port: u16) -> Result<UdpSocket, String> {
         let port_id = (Transport::Udp, port);

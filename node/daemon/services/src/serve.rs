@@ -1,18 +1,18 @@
 //! Serves other members' requests for this node's endpoints and for connections to its tasks.
 
 use starling_api::{ApiError, ItemStream, codes};
-use starling_net::{CallBytes, CallReply};
+use starling_net::CallReply;
 use starling_peer::caller::Caller;
 use starling_wire::{Epoch, TaskId, codec};
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::WatchStream;
-use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _};
 
 use crate::datagrams::Datagrams;
 use crate::directory::{BUFFER_SIZE, Directory};
 use crate::endpoint::EndpointSet;
+use crate::tunnel::Tunnel;
 
 impl Directory {
     /// Streams this node's endpoints, immediately and after each change. Routes may contain credentials, so they are
@@ -55,7 +55,7 @@ impl Directory {
         &self,
         open: impl Future<Output = Result<T, String>>,
         mut reply: CallReply,
-    ) -> Option<(OwnedSemaphorePermit, T, Compat<CallBytes>)> {
+    ) -> Option<(OwnedSemaphorePermit, T, Tunnel)> {
         let permit = self.inbound().acquire();
         let opened = match &permit {
             Some(_) => {
@@ -73,6 +73,6 @@ impl Directory {
             let _ = reply.finish().await;
             return None;
         };
-        Some((permit, task, reply.into_bytes().compat()))
+        Some((permit, task, self.tunnel(reply.into_bytes())))
     }
 }

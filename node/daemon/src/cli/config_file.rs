@@ -5,11 +5,13 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, Subcommand};
 use starling_cli::error::CliError;
 use starling_cli::output;
+use starling_driver::reload::Fallback;
 use starling_jobfile::nearest::nearest;
 use starling_jobfile::text_file;
 use toml::{Table, Value};
@@ -18,6 +20,9 @@ use super::Cli;
 
 /// The default path for root.
 pub(crate) const SYSTEM: &str = "/etc/starling/config.toml";
+/// The text of the file that this process has read.
+pub(crate) static LOADED: OnceLock<String> = OnceLock::new();
+
 /// Flags that are not valid as keys, each with the reason.
 const FLAGS_ONLY: [(&str, &str); 5] = [
     ("config", "a configuration file cannot include another"),
@@ -72,13 +77,15 @@ pub(super) fn with_file(args: Vec<OsString>) -> Result<Vec<OsString>, CliError> 
     let Some(up) = matches.subcommand_matches("up") else {
         return Ok(args);
     };
-    let Some(path) = file(up) else {
+    let fallback = Fallback::inherited().filter(|it| it.cause.is_some());
+    let Some(path) = fallback.map(|it| it.file).or_else(|| file(up)) else {
         return Ok(args);
     };
     let wrong = |problem: String| CliError::Usage(format!("{}: {problem}", path.display()));
     let text = text_file::read(&path).map_err(|error| wrong(error.to_string()))?;
     let table: Table = toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
     let flags = flags(&table, up).map_err(wrong)?;
+    LOADED.get_or_init(|| text);
     let at = args.iter().position(|arg| arg == "up");
     let mut args = args;
     let at = at.map_or(args.len(), |at| at + 1);

@@ -21,7 +21,9 @@ use starling_api::clipped;
 use starling_cli::{compose_share, output, tokens};
 
 use config_file::ConfigCommand;
-pub(crate) use config_file::{SYSTEM as SYSTEM_CONFIG, example as config_example};
+pub(crate) use config_file::{
+    LOADED as LOADED_CONFIG, SYSTEM as SYSTEM_CONFIG, example as config_example,
+};
 pub use demo_args::DemoArgs;
 use demo_args::DemoCommand;
 pub use ingress_args::{Acme, IngressArgs};

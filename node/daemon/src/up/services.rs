@@ -102,6 +102,7 @@ pub(super) async fn run(
         data.path(),
         args.host_names,
     );
+    directory.impair_by(Arc::new(faults.clone()));
     let audit = Audit::open(&data.path().join("audit"), me.clone())?;
     let secrets = starling_secrets::Parts {
         me: engine.gossip().me(),
@@ -207,6 +208,7 @@ pub(super) async fn run(
     });
     let driver = tokio::spawn(driver.run());
     announce(&cluster, &admission, &listeners);
+    handle.notes().reload_error = super::fallback::finish();
     let services = Services::start(
         args,
         timeouts,

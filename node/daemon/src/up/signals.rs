@@ -51,6 +51,7 @@ pub(super) async fn until_left(
             _ = reload.recv() => {
                 if let Err(error) = starling_driver::reload::check(&exe).await {
                     tracing::error!(%error, "reload refused; the previous program and configuration keep running");
+                    handle.notes().reload_error = Some(error.to_string());
                     continue;
                 }
                 tracing::info!("reloading; tasks keep running");

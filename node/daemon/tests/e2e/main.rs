@@ -54,6 +54,7 @@ mod paused_owner;
 mod placement;
 mod ports;
 mod power;
+mod problems;
 mod profile;
 mod progress;
 mod released;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use starling_api::{JobCondition, JobHealth, JobSummary, TargetState};
 use starling_engine::{Engine, Job, JobState, Task, TaskState};
+use starling_wire::schedule::Overlap;
 use starling_wire::{Health, Restart, Time};
 
 use super::{presence, updates, views};
@@ -15,6 +16,10 @@ const CRASH_LOOP: u32 = 3;
 const RECOVERY_MARGIN: Duration = Duration::from_secs(10);
 /// How long a replica may wait for its dependencies, or run without ever being ready, and still count as starting.
 const START_GRACE: Duration = Duration::from_secs(120);
+/// Time in which a restarted owner learns which tasks are ready.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
+/// How long a scheduled run may wait, or cause later ones to be skipped, before the schedule counts as blocked.
+const RUN_GRACE: Duration = Duration::from_secs(600);
 
 type Verdict = (JobCondition, Option<String>);
 
@@ -41,7 +46,7 @@ pub(crate) fn of(engine: &Engine, job: &Job, summary: &JobSummary, dates: Dates)
         JobState::Stopped => (JobCondition::Stopped, None),
         JobState::Finished if job.counts.failed > 0 => (JobCondition::Failed, tasks.failure()),
         JobState::Finished => (JobCondition::Succeeded, None),
-        JobState::Active if job.spec.schedule.is_some() => schedule(engine, job),
+        JobState::Active if job.spec.schedule.is_some() => schedule(engine, job, dates),
         JobState::Active => match replicas {
             Some((ready, _)) => tasks.service(ready, summary),
             None => tasks.batch(summary),
@@ -61,8 +66,39 @@ pub(crate) fn of(engine: &Engine, job: &Job, summary: &JobSummary, dates: Dates)
     health
 }
 
-/// A scheduled job has failed if one of its latest finished runs has.
-fn schedule(engine: &Engine, job: &Job) -> Verdict {
+/// Describes a run that is not placed in time, or that has long kept later ones from starting.
+fn blocked_run(engine: &Engine, job: &Job, dates: Dates) -> Option<String> {
+    let now = dates.millis(engine.gossip().now()) / 1_000;
+    let skips = job.spec.schedule.as_ref()?.overlap == Overlap::Skip;
+    engine
+        .jobs()
+        .filter(|run| run.state == JobState::Active)
+        .find_map(|run| {
+            let (planned, name) = (
+                run.spec.run_of.filter(|of| of.job == job.id)?.planned,
+                &run.spec.name,
+            );
+            let (is_overtaken, is_old) =
+                (job.planned > planned, now > planned + RUN_GRACE.as_secs());
+            if run.waits.is_some()
+                && run.counts.starting + run.counts.running == 0
+                && (is_overtaken || is_old)
+            {
+                return Some(format!(
+                    "its run {name} is blocked: {}",
+                    Tasks { engine, job: run }.cause()?
+                ));
+            }
+            (skips && is_overtaken && is_old)
+                .then(|| format!("runs are skipped, because {name} is still active"))
+        })
+}
+
+/// A scheduled job is degraded while a run is blocked, and has failed if one of its latest finished runs has.
+fn schedule(engine: &Engine, job: &Job, dates: Dates) -> Verdict {
+    if let Some(reason) = blocked_run(engine, job, dates) {
+        return (JobCondition::Degraded, Some(reason));
+    }
     let runs = engine.jobs().filter(|run| run.state.is_over());
     let runs = runs.filter_map(|run| Some((run.spec.run_of.filter(|of| of.job == job.id)?, run)));
     let last = runs.max_by_key(|(of, run)| (of.planned, run.counts.failed));
@@ -129,12 +165,19 @@ impl<'a> Tasks<'a> {
                 (JobCondition::Updating, Some(progress + &cause))
             }
             (_, Some(reason)) => (self.impaired(ready), Some(reason)),
+            _ if ready == 0 && self.has_lost_replica() => (JobCondition::Down, self.cause()),
             _ if ready < wanted => (JobCondition::Starting, self.cause()),
             _ => match missed_target(summary) {
                 Some(reason) => (JobCondition::Degraded, Some(reason)),
                 None => (JobCondition::Healthy, None),
             },
         }
+    }
+
+    /// Whether a missing replica was rescheduled, so that its clients notice the time that it takes to start.
+    fn has_lost_replica(self) -> bool {
+        self.job.spec.sizing.sleep_after_ms.is_none()
+            && self.missing().any(|(_, task)| task.moves > 0)
     }
 
     fn impaired(self, ready: u32) -> JobCondition {
@@ -160,8 +203,16 @@ impl<'a> Tasks<'a> {
         match self.failure().or_else(|| missed_target(summary)) {
             Some(reason) => (JobCondition::Degraded, Some(reason)),
             None if summary.starting + summary.running > 0 => (JobCondition::Running, None),
+            None if self.is_displaced_server() => (JobCondition::Down, self.cause()),
             None => (JobCondition::Pending, self.cause()),
         }
+    }
+
+    /// Whether clients depend on a job that is no service, and that has lost its node and finds no other.
+    fn is_displaced_server(self) -> bool {
+        let has_clients =
+            starling_request::snapshot_needs(&self.job.spec).serves && !self.job.spec.sharing.gang;
+        has_clients && self.job.waits.is_some() && self.open().any(|(_, task)| task.epoch != 0)
     }
 
     /// The unfinished tasks, each as it is shown.
@@ -283,7 +334,11 @@ impl<'a> Tasks<'a> {
             TaskState::Running => match task.health {
                 Some(Health::Starting) => false,
                 Some(Health::Unhealthy) => true,
-                _ => task.was_ready || self.uptime(task) > START_GRACE,
+                _ => {
+                    task.was_ready
+                        || (self.uptime(task) > REPORT_DELAY
+                            && task.started.is_some_and(|at| now.since(at) > START_GRACE))
+                }
             },
             _ => false,
         }

@@ -6,6 +6,7 @@ pub mod class_table;
 pub mod classes;
 pub mod dates;
 pub mod declared;
+pub mod findings;
 mod health;
 pub mod images;
 pub mod merge_jobs;

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_api::whatif::{
-    FORMAT, Snapshot, SnapshotCell, SnapshotCopy, SnapshotJob, SnapshotLink, SnapshotNode,
-    SnapshotProject, SnapshotTask, SnapshotVolume,
+    FORMAT, Snapshot, SnapshotCell, SnapshotCopy, SnapshotJob, SnapshotLink, SnapshotNeeds,
+    SnapshotNode, SnapshotProject, SnapshotTask, SnapshotVolume,
 };
 use starling_api::{LinkRoute, NodeRef};
 use starling_engine::{Engine, Job, JobState, Task, TaskState};
 use starling_gossip::{Gossip, MemberState, SITE_LABEL, is_public};
 use starling_net::{PeerStatus, Route};
 use starling_placement::fairness::DEFAULT_WEIGHT;
-use starling_request::scheduling_request;
-use starling_wire::{NodeId, NodeStatic, Time};
+use starling_request::{host_paths, scheduling_request, snapshot_needs};
+use starling_wire::{NodeId, NodeStatic, Pull, Time};
 
 /// Maximum round-trip time of a link that gossip has measured as near. A single ping on a busy node may take longer.
 const MAX_NEAR_RTT_MS: f64 = 2.0;
@@ -42,6 +42,40 @@ impl SnapshotPart {
                 .collect(),
         }
     }
+}
+
+/// The needs of a job that only admins may see.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct JobRequirements {
+    pub job: String,
+    pub paths: Vec<String>,
+    /// The project, name and version of each secret.
+    pub secrets: Vec<[String; 3]>,
+}
+
+/// The requirements of the jobs that a node acts for.
+pub fn requirements(engine: &Engine) -> Vec<JobRequirements> {
+    let acting = engine
+        .jobs()
+        .filter(|job| job.actor == engine.gossip().me() && job.state == JobState::Active);
+    acting
+        .map(|job| JobRequirements {
+            job: job.id.to_string(),
+            paths: host_paths(&job.spec).map(str::to_owned).collect(),
+            secrets: job
+                .spec
+                .secrets
+                .iter()
+                .filter_map(|it| {
+                    Some([
+                        job.spec.project.clone(),
+                        it.name.clone(),
+                        it.version?.to_string(),
+                    ])
+                })
+                .collect(),
+        })
+        .collect()
 }
 
 fn link(gossip: &Gossip, status: &PeerStatus) -> Option<SnapshotLink> {
@@ -104,6 +138,21 @@ fn job_of(engine: &Engine, job: &Job) -> SnapshotJob {
         owners: job.owners.iter().map(ToString::to_string).collect(),
         acting_owner: job.actor.to_string(),
         published: job.spec.is_published(),
+        needs: Some(SnapshotNeeds {
+            asleep: job.is_asleep(),
+            worker_image: job
+                .spec
+                .containers()
+                .any(|it| it.resolved.ids.is_empty() && it.pull != Pull::Always)
+                && job
+                    .tasks
+                    .iter()
+                    .filter_map(|it| it.node)
+                    .map(|node| engine.roster().is_admin(&node))
+                    .max()
+                    == Some(false),
+            ..snapshot_needs(&job.spec)
+        }),
         startup_ms: u32::try_from(startups.min().unwrap_or_default().as_millis()).unwrap_or(0),
         pending: u32::from(may_wait) * job.wanted().min(open).saturating_sub(placed),
         spec,

@@ -80,6 +80,7 @@ pub(crate) const ROUTES: &[(&str, Access, Audited)] = &[
     ("GET /v1/jobs/{id}/results.tar",     Job(Stop),    Read),
     ("GET /v1/jobs/{id}/offers",          Job(Stop),    Read),
     ("POST /v1/jobs/{id}/stop",           Job(Stop),    Change("stop job")),
+    ("DELETE /v1/jobs/{id}",              Job(Stop),    Change("remove job")),
     ("POST /v1/jobs/{id}/start",          Job(Run),     Change("start job")),
     ("POST /v1/jobs/{id}/restart",        Job(Run),     Change("restart job")),
     ("POST /v1/jobs/{id}/rollback",       Job(RollBack), Change("roll back job")),

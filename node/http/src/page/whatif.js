@@ -39,7 +39,9 @@ export function whatifView(_, query) {
     changed();
   };
   const points = new Set(data?.weaknesses.map(({ loss }) => loss)).size;
-  const state = data && badge(points ? "warning" : "ok", points ? `${count(points, "single point")} of failure` : "No single point of failure");
+  const unchecked = [...new Set(data?.losses.flatMap((loss) => loss.unchecked))];
+  const verdict = unchecked.length ? "Incomplete" : "No single point of failure";
+  const state = data && badge(points || unchecked.length ? "warning" : "ok", points ? `${count(points, "single point")} of failure` : verdict);
   const chosen = data?.losses.find(({ event }) => event === query.event);
   return [
     heading("What if", state, data && button(isRunning ? "Simulating…" : "Simulate again", repeat, { disabled: isRunning })),
@@ -47,6 +49,7 @@ export function whatifView(_, query) {
       data && [" The snapshot is from ", moment(data.taken_at_ms), "."]),
     !data && !error && card(null, null, h("p", { class: "empty", role: "status" }, "Simulating…")),
     data?.warnings.map((text) => h("p", { class: "callout warning" }, text)),
+    unchecked.map((text) => h("p", { class: "callout warning" }, `Not checked: ${text}`)),
     points && card("Single points of failure", null, table(data.weaknesses, {
       "Loss of": ({ loss }) => loss,
       Problem: ({ problem }) => withCode(problem),
@@ -57,7 +60,7 @@ export function whatifView(_, query) {
       Moved: ({ moves }) => String(moves.length),
       Preempted: ({ preempted }) => String(preempted.length),
       Recovery: (loss) => delay(loss.recovery_ms),
-      "Stays down": (loss) => downText(loss) || "nothing",
+      "Stays down": (loss) => downText(loss) || (loss.unchecked.length ? "not checked" : "nothing"),
     }, { key: ({ event }) => event })),
     chosen && details(chosen),
   ];

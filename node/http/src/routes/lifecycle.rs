@@ -1,9 +1,9 @@
-//! Starting jobs again, restarting single tasks and removing nodes.
+//! Starting jobs again, restarting single tasks and removing jobs and nodes.
 
 use axum::Json;
 use axum::extract::State;
 use serde::Deserialize;
-use starling_api::{ApiError, Changed, NodeRef};
+use starling_api::{ApiError, Changed, JobSummary, NodeRef, codes};
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -16,6 +16,7 @@ pub(crate) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new()
         .routes(routes!(start))
         .routes(routes!(restart_task))
+        .routes(routes!(remove_job))
         .routes(routes!(remove_node))
 }
 
@@ -58,6 +59,29 @@ async fn start(State(app): State<App>, Segment(id): Segment) -> Reply<Json<Chang
 )]
 async fn restart_task(State(app): State<App>, Segment(id): Segment) -> Reply<Json<Changed>> {
     Ok(Json(app.backend.restart_task(id.parse()?).await?))
+}
+
+/// Delete a finished job
+///
+/// The job is no longer listed, and its logs and output files can no longer be read.
+#[utoipa::path(
+    delete, path = "/v1/jobs/{id}", operation_id = "remove_job", tag = "jobs",
+    params(("id" = String, Path, description = "Job name, ID or unique ID prefix")),
+    responses(
+        (status = 200, body = JobSummary, description = "The deleted job"),
+        (status = 404, body = ApiError, description = "No such job"),
+        (status = 422, body = ApiError, description = "The job has not finished, or is needed for a rollback"),
+    )
+)]
+async fn remove_job(State(app): State<App>, Segment(id): Segment) -> Reply<Json<JobSummary>> {
+    let unsupported = || ApiError::new(codes::IMPOSSIBLE, "this server cannot delete jobs");
+    Ok(Json(
+        app.backend
+            .problems()
+            .ok_or_else(unsupported)?
+            .remove_job(id.parse()?)
+            .await?,
+    ))
 }
 
 #[derive(Deserialize, IntoParams)]

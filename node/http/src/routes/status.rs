@@ -17,6 +17,9 @@ use crate::state::App;
 )]
 pub(crate) async fn show(State(app): State<App>) -> Reply<Json<ClusterStatus>> {
     let backend = &app.backend;
+    if let Some(problems) = backend.problems() {
+        return Ok(Json(problems.status().await?));
+    }
     let (nodes, jobs, volumes) =
         futures::try_join!(backend.nodes(), backend.jobs(), backend.volume_status())?;
     Ok(Json(ClusterStatus::new(

@@ -77,6 +77,13 @@ impl ScheduledFault {
     }
 }
 
+impl starling_services::Impairment for Faults {
+    fn current(&self) -> Option<(Duration, f64)> {
+        let fault = self.any().then(|| (self.delay(), self.loss()));
+        fault.filter(|(delay, loss)| !delay.is_zero() || *loss > 0.0)
+    }
+}
+
 impl Faults {
     pub fn new(site: Site) -> Self {
         Self(Arc::new(Shared {
@@ -320,7 +327,8 @@ impl Faults {
             std::process::exit(0);
         }
         let error = match &self.0.exe {
-            Ok(exe) => crate::reload::begin_anew(exe, None).to_string(),
+            Ok(exe) => crate::reload::begin_anew(exe, None, crate::reload::Fallback::inherited())
+                .to_string(),
             Err(error) => error.to_string(),
         };
         tracing::error!(

@@ -206,6 +206,7 @@ impl Orders {
             (tries, retry_delays(expiry, now))
         };
         tries.fail(now, delays, error.retry_after);
+        self.certificates.note_failure(host, &error.cause);
         let is_missing = expiry.is_none_or(|expiry| expiry <= now);
         let kind = if is_missing && self.notified.insert(host.to_owned()) {
             EventKind::CertificateMissing

@@ -60,6 +60,8 @@ fn rule(request: &PeerRequest) -> Rule {
         }
         Peer::Drain { .. } | Peer::Leave => Rule::Admin("drain other nodes"),
         Peer::Audit(_) => Rule::Admin("read the audit log"),
+        Peer::RemoveJob(_) => Rule::Admin("remove jobs"),
+        Peer::Requirements | Peer::MissingPaths(_) => Rule::Admin("read the paths of other nodes"),
         Peer::ApiAddresses => Rule::Member,
         Peer::MakeFaults(_) | Peer::EndFaults(_) => Rule::Admin("inject faults"),
         Peer::Volume(Volume::Remove(_) | Volume::RemoveLeftovers(_) | Volume::Copy { .. })
@@ -75,6 +77,7 @@ fn rule(request: &PeerRequest) -> Rule {
         Peer::Residents | Peer::Metrics | Peer::Faults => Rule::Member,
         Peer::Projects | Peer::Snapshot | Peer::Allocations => Rule::Member,
         Peer::Volume(Volume::Use(_) | Volume::Status) => Rule::Member,
+        Peer::Findings { .. } | Peer::FailedChecks => Rule::Member,
         Peer::Events { .. } => Rule::Limited,
         Peer::Job { id, .. } => Rule::Job(*id),
         // A task on any node may be the client of any service.

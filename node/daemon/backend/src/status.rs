@@ -1,0 +1,112 @@
+//! The status of the cluster.
+
+use std::time::Duration;
+
+use starling_api::{ApiError, ClusterStatus, HealthLevel, JobSummary, NodeView, Problem};
+use starling_http::backend::problems::Problems;
+use starling_http::backend::projects::Response;
+use starling_http::{Backend as _, JobRef};
+use starling_peer::call;
+use starling_views::findings::{NodeFindings, problems};
+
+use crate::{Cluster, NodeService};
+
+/// An external proxy counts as an ingress for this time after it has read the published names.
+const PROXY_TTL: Duration = Duration::from_secs(120);
+
+impl NodeService {
+    pub(crate) async fn findings(&self, declared: bool) -> Result<NodeFindings, ApiError> {
+        let mut found = self
+            .read(move |engine| NodeFindings::of(engine, declared))
+            .await?;
+        let closed = self.services.closed_ports().await.into_iter();
+        found
+            .problems
+            .extend(closed.map(|(job, text)| (HealthLevel::Error, Some(job), text)));
+        let certificates = self
+            .ingress
+            .certificate_problems(self.clock.dates().millis(self.clock.now()) / 1_000);
+        found.problems.extend(
+            certificates
+                .into_iter()
+                .map(|(level, text)| (level, None, text)),
+        );
+        let notes = self.handle.notes();
+        found.has_proxy = notes
+            .proxy_polled_at
+            .is_some_and(|at| at.elapsed() < PROXY_TTL);
+        found
+            .problems
+            .extend(notes.certificates_error.iter().map(|it| {
+                (
+                    HealthLevel::Warning,
+                    None,
+                    format!("`certificates` is unusable: {it}"),
+                )
+            }));
+        if let Some(error) = &notes.reload_error {
+            // The further lines of a syntax error quote the file, which may hold credentials.
+            let cause = error.lines().next().unwrap_or_default();
+            found.problems.push((
+                HealthLevel::Warning,
+                None,
+                format!("the last reload failed, so the previous configuration applies: {cause}"),
+            ));
+        }
+        Ok(found)
+    }
+}
+
+impl Problems for Cluster {
+    fn status(&self) -> Response<'_, ClusterStatus> {
+        Box::pin(async {
+            // A worker has no declarations of its own.
+            let declared = !self
+                .local
+                .handle
+                .roster()
+                .borrow()
+                .is_admin(&self.net.node());
+            let request = call::Findings { declared };
+            let (nodes, jobs, volumes, trust, own, (others, _)) = futures::try_join!(
+                self.nodes(),
+                self.jobs(),
+                self.volume_status(),
+                self.trust(),
+                self.local.findings(true),
+                self.ask_all(&request)
+            )?;
+            let named = |id: String| {
+                nodes
+                    .items
+                    .iter()
+                    .find(|it| it.id == id)
+                    .map(NodeView::reference)
+            };
+            let mut parts = vec![(self.me.clone(), own)];
+            parts.extend(
+                others
+                    .into_iter()
+                    .filter_map(|(node, part)| Some((named(node.to_string())?, part))),
+            );
+            parts.sort_by(|a, b| a.0.name.cmp(&b.0.name));
+            let mut found = problems(&parts, &nodes.items, &jobs);
+            found.extend(
+                trust
+                    .warnings
+                    .into_iter()
+                    .map(|text| Problem::new(HealthLevel::Warning, text)),
+            );
+            Ok(ClusterStatus::with_problems(
+                &nodes.items,
+                &jobs,
+                &volumes.items,
+                found,
+            ))
+        })
+    }
+
+    fn remove_job(&self, job: JobRef) -> Response<'_, JobSummary> {
+        Box::pin(async move { self.remove_finished(&job).await })
+    }
+}

@@ -1,0 +1,149 @@
+//! The problems that the lists of nodes, jobs and volumes do not show. Each node reports its part.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use starling_api::{Answer, HealthLevel, JobSummary, NodeRef, NodeState, NodeView, Problem};
+use starling_engine::{Engine, JobState};
+use starling_wire::declared::Phase;
+use starling_wire::{JobId, labels};
+
+use crate::names;
+
+/// One node's part.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeFindings {
+    /// The node's own problems, some with the affected job.
+    pub problems: Vec<(HealthLevel, Option<JobId>, String)>,
+    /// Whether an external proxy reads the published names from this node.
+    pub has_proxy: bool,
+    /// The first published host of each job that the node acts for.
+    published: Vec<(JobId, String)>,
+    /// The qualified names in the `services` of those jobs.
+    used: Vec<(JobId, String)>,
+    /// The qualified names of the declared services that should have a job.
+    declared: Vec<String>,
+}
+
+impl NodeFindings {
+    pub fn of(engine: &Engine, with_declared: bool) -> Self {
+        let (mut found, table) = (Self::default(), engine.declarations());
+        let acting = engine
+            .jobs()
+            .filter(|job| job.actor == engine.gossip().me() && job.state == JobState::Active);
+        for job in acting.filter(|job| {
+            !job.is_scaled_to_zero() && job.spec.run_of.is_none() && !engine.is_replaced(job.id)
+        }) {
+            found.published.extend(
+                job.spec
+                    .published()
+                    .next()
+                    .map(|it| (job.id, it.host.clone())),
+            );
+            found.used.extend(
+                job.spec
+                    .services
+                    .iter()
+                    .map(|it| (job.id, job.spec.resolve_name(it))),
+            );
+        }
+        let services = table
+            .services(None)
+            .filter(|it| with_declared && table.should_run(it));
+        let unfinished = services.filter(|it| {
+            it.current
+                .as_ref()
+                .is_none_or(|it| it.phase != Phase::Finished)
+        });
+        found
+            .declared
+            .extend(unfinished.filter_map(|it| names::qualified(&it.name.0, &it.name.1)));
+        found
+    }
+}
+
+fn problem(level: HealthLevel, job: Option<JobId>, text: String) -> Problem {
+    let mut problem = Problem::new(level, text);
+    problem.job = job.map(|it| it.to_string());
+    problem
+}
+
+/// Why no published name is reachable, if so.
+fn missing_ingress(nodes: &[NodeView]) -> Option<String> {
+    let ingresses = || {
+        nodes
+            .iter()
+            .filter(|it| it.labels.contains_key(labels::INGRESS))
+    };
+    if ingresses().any(|it| matches!(it.state, NodeState::Alive | NodeState::Suspect)) {
+        return None;
+    }
+    Some(match ingresses().next() {
+        Some(node) => format!("the ingress node {} is down", node.name),
+        None => "no node runs an ingress; set `ingress = true` on one".to_owned(),
+    })
+}
+
+/// Combines the parts of the nodes that have responded.
+pub fn problems(
+    parts: &[(NodeRef, NodeFindings)],
+    nodes: &[NodeView],
+    jobs: &Answer<JobSummary>,
+) -> Vec<Problem> {
+    let open = jobs.items.iter().filter(|job| !job.state.is_over());
+    let open: BTreeSet<String> = open.map(JobSummary::qualified_name).collect();
+    let is_missing = |name: &String| jobs.silent.is_empty() && !open.contains(name);
+    let name_of = |job: &JobId| {
+        let id = job.to_string();
+        jobs.items
+            .iter()
+            .find(|it| it.id == id)
+            .map_or(id, JobSummary::qualified_name)
+    };
+    let no_ingress = missing_ingress(nodes).filter(|_| !parts.iter().any(|it| it.1.has_proxy));
+    let mut problems = Vec::new();
+    for (node, part) in parts {
+        for (level, job, text) in &part.problems {
+            let mut own = problem(*level, *job, format!("on {}, {text}", node.label()));
+            own.node = Some(node.id.clone());
+            problems.push(own);
+        }
+        problems.extend(part.published.iter().filter_map(|(job, host)| {
+            let cause = no_ingress.as_ref()?;
+            Some(problem(
+                HealthLevel::Error,
+                Some(*job),
+                format!("{} is unreachable at {host}: {cause}", name_of(job)),
+            ))
+        }));
+        problems.extend(
+            part.used
+                .iter()
+                .filter(|it| is_missing(&it.1))
+                .map(|(job, used)| {
+                    problem(
+                        HealthLevel::Warning,
+                        Some(*job),
+                        format!(
+                            "{} lists {used} in `services`, but no such job is running",
+                            name_of(job)
+                        ),
+                    )
+                }),
+        );
+    }
+    let lost: BTreeSet<_> = parts
+        .iter()
+        .flat_map(|it| &it.1.declared)
+        .filter(|it| is_missing(it))
+        .collect();
+    problems.extend(lost.iter().map(|name| {
+        problem(
+            HealthLevel::Error,
+            None,
+            format!("{name} should run, but no reachable node has its job"),
+        )
+    }));
+    problems
+}
