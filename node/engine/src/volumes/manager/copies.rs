@@ -92,6 +92,10 @@ impl Volumes {
         to.sort_by_key(|node| {
             !holders.contains_key(node) && self.quorum.awaits(&group.volumes[0], node)
         });
+        // Without a replacement, a draining holder would keep a copy that grows old, and that is promoted after its drain.
+        let draining = nodes::peers(gossip)
+            .filter(|it| it.load.draining && !hands_over && holders.contains_key(&it.node));
+        to.extend(draining.map(|it| it.node));
         if hands_over {
             let homes = nodes::homes(group.need(), gossip);
             to.sort_by_key(|node| !homes.contains(node));
