@@ -81,10 +81,19 @@ impl Run<'_> {
     /// A volume's lease and failover wait for the user if half of the members are gone for good, or if a voter was shut down
     /// while the home failed.
     fn remove_destroyed(&mut self) {
+        // An unused spare is in the membership log too.
+        let gone: Vec<_> = self
+            .world
+            .machines
+            .iter()
+            .filter(|it| it.engine.is_none())
+            .map(|it| it.node)
+            .collect();
         let is_needed = self.plan.uses("lost-after")
-            && (self.destroyed.len() >= self.world.live().count() || self.plan.uses("leave"));
-        if let Some(entry) = self.entry_from(0).filter(|_| is_needed) {
-            for node in &self.destroyed {
+            && (gone.len() >= self.world.live().count() || self.plan.uses("leave"));
+        let has_unused_spare = gone.len() > self.destroyed.len();
+        if let Some(entry) = self.entry_from(0).filter(|_| is_needed || has_unused_spare) {
+            for node in &gone {
                 self.world.command(
                     entry,
                     Command::RemoveNode {

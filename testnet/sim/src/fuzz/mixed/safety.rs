@@ -135,10 +135,20 @@ impl Run<'_> {
             }
         }
         for node in &self.cluster.nodes[..self.plan.nodes] {
+            // A node behind NAT cannot be asked until it has dialled.
+            let is_hidden = |other: NodeId| {
+                let slot = self.cluster.nodes.iter().position(|it| *it == other);
+                slot.is_some_and(|it| self.plan.about("nat", it).is_some())
+                    && world
+                        .engine(*node)
+                        .is_some_and(|it| !it.gossip().is_linked(&other))
+            };
             if world.engine(*node).is_some()
-                && !world
-                    .live()
-                    .any(|other| other.node != *node && world.connects(*node, other.node))
+                && !world.live().any(|other| {
+                    other.node != *node
+                        && world.connects(*node, other.node)
+                        && !is_hidden(other.node)
+                })
             {
                 history.alone.insert(*node, world.now());
             }
@@ -266,6 +276,24 @@ impl Run<'_> {
                 && !it.is_fetching(now)
                 && it.spec.volumes.iter().any(|it| it == name)
         });
+        let is_overruled = |it: &Machine| {
+            it.engine.as_ref().is_some_and(|engine| {
+                let (removed, members): (Vec<NodeId>, Vec<_>) = self
+                    .cluster
+                    .nodes
+                    .iter()
+                    .partition(|node| engine.gossip().is_removed(node));
+                members.len() < 3
+                    || removed
+                        .iter()
+                        .any(|node| self.world.engine(*node).is_some())
+            })
+        };
+        if other.is_some_and(|it| is_overruled(machine) || is_overruled(it.0)) {
+            return Some(Verdict::Excused(
+                "the user has removed a running member, or all but two",
+            ));
+        }
         Some(
             other
                 .map(|it| format!("{:?} and {:?} write to {name}", machine.node, it.0.node))
