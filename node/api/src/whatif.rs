@@ -60,6 +60,8 @@ pub struct SnapshotNode {
     pub disk: u64,
     /// Whether it has a host name or a public address.
     pub public: bool,
+    /// Whether it is no admin, and so has no declarations from which to rebuild a job.
+    pub worker: bool,
     /// Whether it accepts no new tasks.
     pub draining: bool,
     /// Whether it is unreachable.

@@ -60,6 +60,23 @@ impl Trial<'_> {
             .map(|it| &it.fixed.name)
     }
 
+    /// Whether a job is lost with its owners. In the simulation all nodes are admins, and missing owners are added in time.
+    fn lost_record(&self, job: &Job) -> Option<Diagnosis> {
+        let is_changed = self
+            .positions
+            .get(&job.id)
+            .is_none_or(|at| self.changed.contains(at));
+        let is_rebuilt = job.spec.is_declarable()
+            && self
+                .remaining()
+                .iter()
+                .any(|it| !self.cluster.nodes[&it.node].facts.worker);
+        (!is_changed && !is_rebuilt && job.owners.iter().all(|it| self.lost.contains(it))).then(|| {
+let remedy = "wait until `starling inspect` lists further owners, or add an admin node in another zone";
+(Cause::Majority, "all nodes that store the job are lost".into(), remedy.into())
+})
+    }
+
     /// Why a new task of a job would be placed, but not work.
     fn unmet_need(&self, job: &Job) -> Option<Diagnosis> {
         let (needs, remaining) = (job.needs.as_ref()?, self.remaining());
@@ -88,10 +105,7 @@ impl Trial<'_> {
     fn obstacle(&self, job: &Job) -> Option<Diagnosis> {
         let remaining = self.remaining();
         let has_majority = 2 * remaining.len() > self.cluster.nodes.len();
-        let is_orphan = job.spec.project.is_empty()
-            && !job.owners.is_empty()
-            && job.owners.iter().all(|it| self.lost.contains(it));
-        if remaining.is_empty() || is_orphan {
+        if remaining.is_empty() {
             return Some(self.diagnose(job));
         }
         unmet_constraints(&job.spec, &remaining)
@@ -100,6 +114,7 @@ impl Trial<'_> {
                     .filter(|it| it.0 != Cause::Majority || !has_majority)
             })
             .or_else(|| self.unmet_need(job))
+            .or_else(|| self.lost_record(job))
             .or_else(|| self.missing_capacity(job, remaining))
     }
 
@@ -147,7 +162,7 @@ impl Trial<'_> {
             let problem = match before.startable.contains(&job.id) {
                 true => self.obstacle(job),
                 false if moved.is_empty() => continue,
-                false => self.unmet_need(job),
+                false => self.unmet_need(job).or_else(|| self.lost_record(job)),
             };
             let Some(problem) = problem else {
                 outcome.unchecked.extend(

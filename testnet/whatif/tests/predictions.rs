@@ -503,3 +503,13 @@ fn unknown_needs_are_named() {
         );
     }
 }
+
+#[test]
+fn only_an_admin_rebuilds_a_job_whose_owners_are_lost() {
+    let web = service("web", "a", "project = 'p'").replace("['a', 'b', 'c']", "['a']");
+    assert_weaknesses(&[nodes(&["", "worker = true", ""]), web.clone()], &[]);
+    assert_weaknesses(
+        &[nodes(&["", "worker = true", "worker = true"]), web],
+        &[("a", Cause::Majority, "p/web")],
+    );
+}

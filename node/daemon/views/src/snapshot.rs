@@ -254,6 +254,7 @@ fn nodes(engine: &Engine) -> Vec<SnapshotNode> {
                 memory: fixed.capacity.memory,
                 disk: fixed.capacity.disk,
                 public: is_public(fixed),
+                worker: !engine.roster().is_admin(&member.node),
                 draining: member.load.draining || fixed.storage_fault.is_some(),
                 down: !member.state.is_live(),
                 labels: fixed.labels.clone(),
