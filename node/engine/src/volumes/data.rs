@@ -320,6 +320,10 @@ impl LocalVolumes {
         self.diverged.insert(leftover);
     }
 
+    pub(crate) fn has_usage(&self, name: &str) -> bool {
+        self.usages.values().any(|it| it.volumes.contains(name))
+    }
+
     /// The usages of a volume for other nodes, without commands. Those without a policy are dropped first to fit a message.
     pub(crate) fn encode_usages(&self, name: &str) -> Vec<u8> {
         let own = self.usages.iter().filter(|it| it.1.volumes.contains(name));

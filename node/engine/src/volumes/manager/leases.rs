@@ -176,7 +176,9 @@ impl Manager<'_> {
         let is_fresh = start.is_some_and(|at| now.since(at) < lease / 2);
         state.unanswered.take_if(|at| start >= Some(*at));
         let mut is_leased = !lease.is_zero();
-        if self.volumes.local.is_home(name) {
+        // The policy of a restored volume is unknown until its next task.
+        let has_policy = is_leased || self.volumes.local.has_usage(name);
+        if has_policy && self.volumes.local.is_home(name) {
             is_leased = self.update(name, |volume| {
                 volume.record.is_leased = is_leased && (is_fresh || volume.record.is_leased);
                 volume.record.is_leased

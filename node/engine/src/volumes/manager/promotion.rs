@@ -421,8 +421,8 @@ impl Manager<'_> {
                 volume.accept(now, date);
                 volume.is_current = true;
                 volume.record.taken = volume.record.taken.max(Some(newest));
-                // A user may promote a copy in a minority.
-                volume.record.is_leased &= !matches!(promotion.cause, Cause::Requested(_));
+                // Only a user may promote a copy in a minority. A restored disk may have forgotten its lease.
+                volume.record.is_leased = !matches!(promotion.cause, Cause::Requested(_));
             });
         }
     }
