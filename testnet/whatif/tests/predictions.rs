@@ -172,7 +172,12 @@ fn the_volume_of_a_schedule_needs_a_copy() {
     );
     let cluster = |copies| [nodes(&[""; 3]), backup.clone(), volume(copies)];
     assert_weaknesses(&cluster(&[]), &[("a", Cause::NoCopy, "data")]);
-    assert_weaknesses(&cluster(&[('b', 0)]), &[]);
+    assert_weaknesses(
+        &cluster(&[('b', 0)]),
+        &[("a", Cause::ManualPromotion, "backup")],
+    );
+    let automatic = backup.replace("'data'", "'data:copies=1,lost_after=1m'");
+    assert_weaknesses(&[nodes(&[""; 3]), automatic, volume(&[('b', 0)])], &[]);
 }
 
 #[test]

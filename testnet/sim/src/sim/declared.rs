@@ -47,6 +47,7 @@ impl World {
         self.digest.write(&starling_wire::encode(&step));
         match &step {
             Step::Fetched(job, _) => _ = self.fetches.remove(&(at, *job)),
+            Step::Remove(_, job) => self.note_removed(*job),
             Step::Declare(_, change) => self.audit_declaration(change),
             _ => {}
         }

@@ -51,6 +51,10 @@ impl World {
         }
     }
 
+    pub(super) fn note_removed(&mut self, job: JobId) {
+        self.fates.accepted.removed.insert(job);
+    }
+
     /// Checks periodically that every acknowledged, unfinished job is on some disk.
     pub(super) fn check_durability(&mut self) {
         let accepted = &mut self.fates.accepted;
@@ -60,6 +64,7 @@ impl World {
             return;
         }
         accepted.checked_at = self.now;
+        accepted.jobs.retain(|id, _| !accepted.removed.contains(id));
         // An owner may crash before it announces the end, and the record of a finished job expires.
         let engines = || self.machines.iter().filter_map(|m| m.engine.as_ref());
         accepted.jobs.retain(|id, _| {

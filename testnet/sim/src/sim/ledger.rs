@@ -35,6 +35,8 @@ struct JobFate {
 /// Acknowledged jobs whose result has not been announced yet, with their replica counts.
 #[derive(Default)]
 pub(super) struct AcceptedJobs {
+    /// The finished jobs that a user has deleted.
+    pub(in crate::sim) removed: std::collections::BTreeSet<JobId>,
     pub(super) jobs: BTreeMap<JobId, u32>,
     /// Number of destroyed machines.
     pub(super) destroyed: u32,
