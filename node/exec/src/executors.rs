@@ -191,10 +191,16 @@ impl Executors {
         [self.processes.task_pids(), self.containers.task_pids()]
     }
 
-    /// Extends task leases to the given times, in nanoseconds of [`crate::monotonic`]. Only processes have leases. The
-    /// runner enforces them even if the daemon is gone.
-    pub fn lease(&self, leases: Vec<(TaskId, Epoch, u64)>) {
-        self.processes.lease(leases);
+    /// Extends task leases to the given times, in nanoseconds of [`crate::monotonic`]. They are enforced even if the
+    /// daemon is gone.
+    pub fn lease(&self, mut leases: Vec<(TaskId, Epoch, u64)>) {
+        for (task, epoch, until) in leases.extract_if(.., |it| self.containers.knows((it.0, it.1)))
+        {
+            self.containers.lease((task, epoch), until);
+        }
+        if !leases.is_empty() {
+            self.processes.lease(leases);
+        }
     }
 
     /// Writes `token` to the token file of a process that was started with one.

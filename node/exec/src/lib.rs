@@ -31,12 +31,18 @@ pub use starling_runner::{
 };
 
 /// Runs the hidden subcommand with the arguments after it. It becomes the task's program, the runner's watchdog, the
-/// supervisor of a task group or the guard of a freeze. If a task cannot start, it reports that to the runner and exits
+/// supervisor of a task group or a guard. If a task cannot start, it reports that to the runner and exits
 /// with 127. Call it before any thread is started.
 pub fn enter_main(args: impl IntoIterator<Item = OsString>) -> ! {
     let mut args = args.into_iter().peekable();
     if args.next_if(|word| word == freeze::GUARD_ARG).is_some() {
         std::process::exit(i32::from(freeze::guard_main(args).is_err()));
+    }
+    if args
+        .next_if(|word| word == containers::leases::GUARD_ARG)
+        .is_some()
+    {
+        std::process::exit(i32::from(containers::leases::guard_main().is_err()));
     }
     if args
         .next_if(|word| word == group::supervisor::SUPERVISOR_ARG)

@@ -32,3 +32,8 @@ pub(crate) fn unix_ms(at: SystemTime) -> u64 {
         .unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
+
+/// Whether a lease's expiry is more than a year away, which is how the engine cancels it.
+pub fn is_cancelled(until: u64) -> bool {
+    until.saturating_sub(monotonic()) > 365 * 24 * 3_600 * 1_000_000_000
+}

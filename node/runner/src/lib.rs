@@ -47,7 +47,7 @@ mod watchdog;
 
 pub use cgroup::has_systemd;
 pub use client::{ExecConfig, Processes, RunnerPid};
-pub use clock::monotonic;
+pub use clock::{is_cancelled, monotonic};
 pub use enter::enter_main;
 pub use error::{ExecError, InsideError, UserError};
 pub use executor::Executor;

@@ -38,6 +38,9 @@ pub const CONTAINERS: &str = "containers";
 /// Holds the journal of a freeze while it lasts.
 pub const FROZEN: &str = "frozen";
 
+/// The named pipe to the guard of container leases.
+pub const LEASES: &str = "container-leases";
+
 /// The mode of a directory that other users may traverse but not list.
 pub const PASSABLE: u32 = 0o711;
 

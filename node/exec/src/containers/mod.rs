@@ -20,6 +20,7 @@ mod image;
 mod image_cache;
 mod inside;
 mod labels;
+pub(crate) mod leases;
 #[cfg(test)]
 mod mock;
 mod mounts;
@@ -127,6 +128,9 @@ struct Shared {
     /// The machine's boot ID.
     boot: String,
     notes: Notes,
+    leases: leases::Leases,
+    /// The socket of the runtime that last responded.
+    last_socket: Mutex<Option<PathBuf>>,
     client: watching::Sender<Option<Arc<RuntimeClient>>>,
     /// Whether a runtime has responded since the daemon started.
     has_connected: AtomicBool,
@@ -191,6 +195,8 @@ impl Containers {
         subpaths::remove_stale_pins(&logs.dir);
         let shared = Arc::new(Shared {
             notes: Notes::open(&logs.dir)?,
+            leases: leases::Leases::new(logs),
+            last_socket: Mutex::default(),
             node: config.node,
             sockets: config.sockets,
             home: home(&logs.dir),
@@ -271,6 +277,10 @@ impl Executor for Containers {
         for launch in launches {
             let key = (launch.task, launch.epoch);
             if let Some(worker) = Worker::register(&self.shared, key, None) {
+                launch
+                    .lease
+                    .into_iter()
+                    .for_each(|until| self.lease(key, until));
                 tokio::spawn(worker.begin(launch));
             }
         }
@@ -287,6 +297,7 @@ impl Executor for Containers {
                 .get(&key)
                 .is_some_and(|entry| entry.ended.is_some());
             if exited {
+                self.end_lease(key);
                 let entry = lock(&self.shared.tracked).remove(&key);
                 let shared = Arc::clone(&self.shared);
                 // If the removal fails, the orphan sweep retries it.
@@ -347,6 +358,7 @@ impl Shared {
     /// looked up before the node accepts new tasks, so that a task that is still running is not started here twice.
     async fn publish_client(&self, client: Arc<RuntimeClient>) {
         self.has_connected.store(true, Ordering::Relaxed);
+        *lock(&self.last_socket) = Some(client.path.clone());
         self.client.send_replace(Some(client));
         self.check_disk();
         let _ = timeout(LOOKUP_TIMEOUT, self.all_looked_up()).await;

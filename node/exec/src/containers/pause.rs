@@ -18,11 +18,11 @@ pub(crate) struct Pausable {
     name: String,
 }
 
-/// Identifies a paused container for another process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Identifies a container for another process.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ContainerAddress {
-    socket: PathBuf,
-    name: String,
+    pub(super) socket: PathBuf,
+    pub(super) name: String,
 }
 
 impl Pausable {
@@ -49,6 +49,19 @@ impl Pausable {
 }
 
 impl ContainerAddress {
+    /// Returns false if the container may still run.
+    pub(super) async fn kill(&self) -> bool {
+        let Ok(docker) = super::client::open(&self.socket) else {
+            return false;
+        };
+        // The runtime refuses this for a container that has exited.
+        let _ = docker.kill_container(&self.name, None).await;
+        match docker.inspect_container(&self.name, None).await {
+            Ok(container) => container.state.and_then(|state| state.running) != Some(true),
+            Err(error) => is_missing(&error),
+        }
+    }
+
     /// Returns false if the container may still be paused.
     pub(crate) async fn unpause(&self) -> bool {
         let Ok(docker) = super::client::open(&self.socket) else {
@@ -66,18 +79,22 @@ impl ContainerAddress {
 
 impl Containers {
     /// The containers of a task, except for a sandbox.
+    pub(super) fn names(&self, key: Key) -> Vec<String> {
+        match self.shared.group(key) {
+            Some(group) => group.names,
+            None => vec![labels::name(key, &self.shared.node)],
+        }
+    }
+
     pub(crate) fn pausable(&self, key: Key) -> Result<Vec<Pausable>, String> {
         let client = self.shared.client.borrow().clone();
         let client = client.ok_or_else(|| self.shared.unavailable_reason())?;
-        let names = match self.shared.group(key) {
-            Some(group) => group.names,
-            None => vec![labels::name(key, &self.shared.node)],
-        };
+
         let pausable = |name| Pausable {
             client: Arc::clone(&client),
             name,
         };
-        Ok(names.into_iter().map(pausable).collect())
+        Ok(self.names(key).into_iter().map(pausable).collect())
     }
 
     /// Sends SIGKILL to the containers of a task, except for a sandbox.

@@ -49,6 +49,12 @@ pub(crate) async fn a_lease_expires_while_the_runner_is_paused() {
     // A task without a lease keeps running while the runner is paused.
     world.start(world.sh(1, "echo ready; exec sleep 62"));
     let spared = world.started(1).await;
+    // A cancelled lease can be set again.
+    world.processes().lease(vec![(
+        key(0).0,
+        1,
+        from_now(Duration::from_hours(400 * 24)),
+    )]);
     let until_then = from_now(Duration::from_secs(3));
     world.processes().lease(vec![(key(0).0, 1, until_then)]);
     let runner = world.runner();

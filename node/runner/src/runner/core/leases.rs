@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use starling_wire::Outcome;
 
 use super::tasks::Entry;
-use crate::clock::monotonic;
+use crate::clock::{is_cancelled, monotonic};
 use crate::runner::Key;
 use crate::runner::core::Runner;
 use crate::runner::timers::Timer;
@@ -14,7 +14,7 @@ use crate::runner::timers::Timer;
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Runner {
-    /// Sets or extends a task's lease. A lease is never shortened.
+    /// Sets or extends a task's lease. Only a cancelled lease is shortened.
     pub(super) fn lease(&mut self, now: Instant, key: Key, until: u64) {
         if !matches!(
             self.tasks.get(&key),
@@ -29,7 +29,11 @@ impl Runner {
         }
         let fresh = !self.leases.contains_key(&key);
         let expiry = self.leases.entry(key).or_default();
-        *expiry = until.max(*expiry);
+        *expiry = if is_cancelled(*expiry) {
+            until
+        } else {
+            until.max(*expiry)
+        };
         if let Some(Entry::Running(_)) = self.tasks.get(&key) {
             self.watch_lease(now, key);
         }
