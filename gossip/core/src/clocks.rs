@@ -18,28 +18,41 @@ const TOLERANCE_SECS: u64 = 10;
 /// Number of peers that must have reported their clocks, if the cluster has that many.
 const MIN_REPORTS: usize = 2;
 
+/// Time for which a clock must seem to have gone back.
+const SETBACK_DELAY: Duration = Duration::from_secs(2);
+
 /// For each peer, the offset of its clock from this node's engine time in seconds, and the time of the report. Engine
 /// time is not affected when the machine's clock is set.
 #[derive(Debug, Default)]
-pub(crate) struct Clocks(BTreeMap<NodeId, (i64, Time)>);
+pub(crate) struct Clocks {
+    reports: BTreeMap<NodeId, (i64, Time)>,
+    /// Since when clocks seem to have gone back. Reports that have waited during a pause or a stall look like that.
+    setbacks: BTreeMap<NodeId, Time>,
+}
 
 impl Clocks {
     /// Records that the clock of `node` shows `theirs`.
     fn note(&mut self, node: NodeId, theirs: Time, now: Time) {
         let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
         let ahead = seconds(theirs.since(now)) - seconds(now.since(theirs));
-        self.0.insert(node, (ahead, now));
-        if self.0.len() > MAX_CLOCKS {
-            let oldest = self.0.iter().min_by_key(|(_, (_, at))| *at);
+        let is_setback = self.reports.get(&node).is_some_and(|it| ahead < it.0 - 1);
+        if is_setback && now.since(*self.setbacks.entry(node).or_insert(now)) < SETBACK_DELAY {
+            return;
+        }
+        self.setbacks.remove(&node);
+        self.reports.insert(node, (ahead, now));
+        if self.reports.len() > MAX_CLOCKS {
+            let oldest = self.reports.iter().min_by_key(|(_, (_, at))| *at);
             if let Some(oldest) = oldest.map(|(node, _)| *node) {
-                self.0.remove(&oldest);
+                self.reports.remove(&oldest);
+                self.setbacks.remove(&oldest);
             }
         }
     }
 
     fn heard(&self, now: Time) -> impl Iterator<Item = i64> {
         let fresh = move |at: Time| now.since(at) < REPORT_TTL;
-        let heard = self.0.values().filter(move |(_, at)| fresh(*at));
+        let heard = self.reports.values().filter(move |(_, at)| fresh(*at));
         heard.map(|(ahead, _)| *ahead)
     }
 
@@ -94,12 +107,26 @@ impl Gossip {
         Some(ahead_of(now, self.clock_ahead.saturating_add(off)))
     }
 
+    /// The time on a peer's clock, and whether it differs from this node's.
+    #[doc(hidden)]
+    pub fn date_of(&self, node: &NodeId, now: Time) -> Option<(Time, bool)> {
+        let ahead = self.clocks.reports.get(node)?.0;
+        Some((
+            ahead_of(now, ahead),
+            is_off(ahead.saturating_sub(self.clock_ahead)),
+        ))
+    }
+
     /// The offset of a node's clock from the majority in seconds, if it is known and exceeds the tolerance.
     pub fn clock_off(&self, node: &NodeId) -> Option<i64> {
         let ahead = if *node == self.me {
             0
         } else {
-            self.clocks.0.get(node)?.0.saturating_sub(self.clock_ahead)
+            self.clocks
+                .reports
+                .get(node)?
+                .0
+                .saturating_sub(self.clock_ahead)
         };
         let median = self.clocks.median_offset(self.now, self.clock_ahead);
         Some(ahead.saturating_sub(median)).filter(|off| is_off(*off))
@@ -137,6 +164,18 @@ mod tests {
     }
 
     #[test]
+    fn late_reports_count_only_if_the_clocks_stay_behind() {
+        let mut clocks = clocks(&[0, 0]);
+        for (seconds, median) in [(20, 0), (21, 0), (22, -20)] {
+            let now = NOW + Duration::from_secs(seconds);
+            for tag in [1, 2] {
+                clocks.note(NodeId([tag; 32]), now - Duration::from_secs(20), now);
+            }
+            assert_eq!(clocks.median_offset(now, 0), median);
+        }
+    }
+
+    #[test]
     fn a_clock_that_is_set_is_off_at_once() {
         assert_eq!(clocks(&[0, 1]).median_offset(NOW, 28_000), -27_999);
         assert_eq!(clocks(&[0, 1]).median_offset(NOW, -28_000), 28_000);
@@ -150,7 +189,7 @@ mod tests {
             let later = NOW + Duration::from_secs(1);
             clocks.note(NodeId([100 + tag; 32]), later, later);
         }
-        assert_eq!(clocks.0.len(), MAX_CLOCKS);
-        assert!(!clocks.0.contains_key(&NodeId([1; 32])));
+        assert_eq!(clocks.reports.len(), MAX_CLOCKS);
+        assert!(!clocks.reports.contains_key(&NodeId([1; 32])));
     }
 }
