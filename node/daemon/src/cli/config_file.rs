@@ -61,11 +61,31 @@ pub(super) fn check(path: Option<PathBuf>, flags: Vec<OsString>) -> Result<ExitC
     let matches = Cli::command()
         .try_get_matches_from(with_file(args)?)
         .map_err(|error| CliError::Usage(reason(&error)))?;
+    matches
+        .subcommand_matches("up")
+        .filter(|_| rustix::process::geteuid().is_root())
+        .map_or(Ok(()), check_users)?;
     output::line(&match matches.subcommand_matches("up").and_then(file) {
         Some(path) => format!("{} is valid", path.display()),
         None => "there is no configuration file, so the defaults apply".to_owned(),
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// A daemon that runs as root does not start if one of these users is missing.
+fn check_users(up: &ArgMatches) -> Result<(), CliError> {
+    for key in ["task_user", "allow_user"] {
+        for user in up
+            .get_many::<String>(key)
+            .into_iter()
+            .flatten()
+            .filter(|it| *it != "*")
+        {
+            starling_exec::user_ids(user)
+                .map_err(|error| CliError::Usage(format!("{key}: {error}")))?;
+        }
+    }
+    Ok(())
 }
 
 /// Adds the configuration file's flags to the arguments, if they start a daemon.

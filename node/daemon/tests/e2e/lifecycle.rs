@@ -125,6 +125,10 @@ async fn a_reload_with_an_invalid_configuration_keeps_the_daemon_running() {
     let file = crate::needs::configuration(world.root());
     let check = async || finish(start(&mut starling(&["config", "check", &file]))).await;
     let valid = std::fs::read_to_string(&file).unwrap();
+    if rustix::process::geteuid().is_root() {
+        std::fs::write(&file, "task_user = 'no-such-user'").unwrap();
+        assert!(check().await.fails(2).contains("no-such-user"));
+    }
     std::fs::write(&file, "ingres = true").unwrap();
     assert!(check().await.fails(2).contains("did you mean `ingress`"));
     world.member(0).signal(Signal::USR2);
