@@ -230,7 +230,7 @@ pub(crate) async fn roll_back(args: RollbackArgs) -> Result<ExitCode, CliError> 
     };
     if !changed.is_new && !args.flags.json {
         output::line(&format!(
-            "the update was rolled back; {} keeps running",
+            "the update was rolled back; {} remains the current version",
             changed.job
         ))?;
         return Ok(ExitCode::SUCCESS);
