@@ -143,6 +143,14 @@ impl Owner {
         let due = arrivals.extract_if(.., |_, at| ctx.now.since(*at) >= ctx.config.replace_owner);
         let nodes: Vec<NodeId> = due.map(|it| it.0).filter(|it| ctx.is_alive(it)).collect();
         for node in nodes {
+            // The first question may have been lost, or have preceded a takeover.
+            for job in self
+                .jobs
+                .values()
+                .filter(|job| job.actor == ctx.me && may_run_twice(job) && !job.lists(&node))
+            {
+                self.replication.send_state(node, job.id, None);
+            }
             let jobs = self.jobs.values().filter(|job| {
                 let has_lost_owner =
                     !job.former.is_empty() || !job.owners.iter().all(|it| ctx.is_alive(it));
