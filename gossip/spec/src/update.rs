@@ -208,7 +208,7 @@ impl Versions {
 /// The task count of a job that was scaled after it was submitted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Scale {
-    /// Number of changes. The higher version wins.
+    /// Grows with each change. The higher version wins.
     #[serde(rename = "v")]
     pub version: u32,
     /// Number of tasks.

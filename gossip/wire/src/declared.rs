@@ -139,6 +139,26 @@ pub struct Revision {
     pub services: Vec<(StaticHash, Option<u32>)>,
 }
 
+/// The last commands for a service without a declaration. Each applies to the versions that were submitted before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Orders {
+    /// The ID of its first version.
+    #[serde(rename = "j")]
+    pub service: JobId,
+    /// The time of the last `stop` or `start`, or zero.
+    #[serde(rename = "s")]
+    pub stopped: Time,
+    /// The time of the last `scale`, or zero, and its count.
+    #[serde(rename = "n")]
+    pub scaled: (Time, u32),
+}
+
+impl Orders {
+    pub fn last(&self) -> Time {
+        self.stopped.max(self.scaled.0)
+    }
+}
+
 /// A row of the table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
@@ -147,6 +167,7 @@ pub enum Entry {
     Revision(Arc<Revision>),
     /// Stored while another row refers to it.
     Definition(StaticHash, Arc<JobSpec>),
+    Orders(Orders),
 }
 
 /// A job of which no admin seems to take care.

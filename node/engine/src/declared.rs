@@ -11,8 +11,8 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use starling_wire::declared::{Entry, Name, Project, Revision, Service, Stamp};
-use starling_wire::{JobSpec, StaticHash, Time};
+use starling_wire::declared::{Entry, Name, Orders, Project, Revision, Service, Stamp};
+use starling_wire::{JobId, JobSpec, StaticHash, Time};
 
 use crate::effect::Save;
 use crate::saved;
@@ -24,6 +24,8 @@ pub use writes::{Apply, Change, Edit, Provenance};
 
 /// Number of revisions that are kept for each project.
 const MAX_REVISIONS: usize = 10;
+/// Number of undeclared services whose last commands are stored.
+const MAX_ORDERS: usize = 1_024;
 
 /// The project and name of a job.
 pub fn name_of(spec: &JobSpec) -> Name {
@@ -38,6 +40,8 @@ pub struct Declarations {
     sums: Vec<u64>,
     /// Number of references to each definition.
     references: BTreeMap<StaticHash, u32>,
+    /// The rows of undeclared services, oldest first.
+    orders: BTreeSet<(Time, JobId)>,
 }
 
 impl Declarations {
@@ -58,6 +62,13 @@ impl Declarations {
     fn project(&self, name: &str) -> Option<&Project> {
         match self.table.get(&Key::Project(name.to_owned()))? {
             Entry::Project(project) => Some(project),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn orders(&self, service: JobId) -> Option<Orders> {
+        match self.table.get(&Key::Orders(service))? {
+            Entry::Orders(orders) => Some(*orders),
             _ => None,
         }
     }
@@ -187,6 +198,10 @@ impl Declarations {
     fn is_dropped(&self, entry: &Entry) -> bool {
         match entry {
             Entry::Project(_) => false,
+            Entry::Orders(it) => {
+                self.orders.len() >= MAX_ORDERS
+                    && Some(&(it.last(), it.service)) < self.orders.first()
+            }
             Entry::Service(it) => self.is_purged(&it.name.0, last_command(it)),
             Entry::Revision(it) => {
                 let later = self
@@ -206,6 +221,9 @@ impl Declarations {
         let project = match news {
             Entry::Project(it) => &it.name,
             Entry::Revision(it) => &it.project,
+            Entry::Orders(_) if self.orders.len() > MAX_ORDERS => {
+                return Vec::from_iter(self.orders.first().map(|it| Key::Orders(it.1)));
+            }
             _ => return Vec::new(),
         };
         let services = self.services(Some(project)).cloned().map(Entry::Service);
@@ -233,6 +251,11 @@ impl Declarations {
     fn count(&mut self, entry: &Entry, change: i32) -> Vec<StaticHash> {
         self.sums.resize(BUCKETS, 0);
         self.sums[rows::bucket(entry)] ^= rows::checksum(entry);
+        match entry {
+            Entry::Orders(it) if change > 0 => _ = self.orders.insert((it.last(), it.service)),
+            Entry::Orders(it) => _ = self.orders.remove(&(it.last(), it.service)),
+            _ => {}
+        }
         let hashes = rows::references(entry);
         for hash in &hashes {
             let count = self.references.entry(*hash).or_default();

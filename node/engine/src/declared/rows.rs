@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use starling_wire::declared::{
-    Current, DeclaredMessage, Entry, Name, Phase, Project, Service, Stamp, Version,
+    Current, DeclaredMessage, Entry, Name, Orders, Phase, Project, Service, Stamp, Version,
 };
 use starling_wire::jobs::JobMessage;
 use starling_wire::{JobId, JobSpec, StaticHash, codec};
@@ -22,6 +22,7 @@ pub(crate) enum Key {
     Service(Name),
     Revision(String, Stamp),
     Definition(StaticHash),
+    Orders(JobId),
 }
 
 impl Row for Entry {
@@ -38,6 +39,7 @@ impl Row for Entry {
             Self::Service(it) => Key::Service(it.name.clone()),
             Self::Revision(it) => Key::Revision(it.project.clone(), it.stamp),
             Self::Definition(hash, _) => Key::Definition(*hash),
+            Self::Orders(it) => Key::Orders(it.service),
         }
     }
 
@@ -62,6 +64,11 @@ impl Row for Entry {
                     .cloned(),
             })),
             (Self::Revision(a), Self::Revision(b)) => Self::Revision(Arc::clone(a.max(b))),
+            (Self::Orders(a), Self::Orders(b)) => Self::Orders(Orders {
+                service: a.service,
+                stopped: a.stopped.max(b.stopped),
+                scaled: a.scaled.max(b.scaled),
+            }),
             _ => self.clone(),
         }
     }
@@ -98,7 +105,7 @@ pub(super) fn references(entry: &Entry) -> Vec<StaticHash> {
             .chain([it.definition.value])
             .collect(),
         Entry::Revision(it) => it.services.iter().map(|it| it.0).collect(),
-        Entry::Project(_) | Entry::Definition(..) => Vec::new(),
+        Entry::Project(_) | Entry::Definition(..) | Entry::Orders(_) => Vec::new(),
     }
 }
 
@@ -109,6 +116,7 @@ pub(super) fn bucket(entry: &Entry) -> usize {
         Entry::Revision(it) => (&it.project, ""),
         Entry::Service(it) => (&it.name.0, &*it.name.1),
         Entry::Definition(_, spec) => (&spec.project, &*spec.name),
+        Entry::Orders(it) => return (it.service.0 % BUCKETS as u64) as usize,
     };
     ((projects::checksum(project.as_bytes()) ^ projects::checksum(name.as_bytes()))
         % BUCKETS as u64) as usize

@@ -131,3 +131,24 @@ fn the_largest_project_fits_into_frames() {
         assert!(starling_wire::encode(&Entry::message(chunk.to_vec())).len() < MAX_FRAME - 1_000);
     }
 }
+
+#[test]
+fn the_newest_orders_remain_in_any_order_of_arrival() {
+    let row = |at: u64| {
+        Entry::Orders(Orders {
+            service: JobId(at),
+            stopped: Time(at),
+            scaled: (Time::ZERO, 0),
+        })
+    };
+    let (mut one, mut other) = (Declarations::default(), Declarations::default());
+    for at in 1..2_000 {
+        one.merge(vec![row(at)], &mut Vec::new());
+        other.merge(vec![row(2_000 - at)], &mut Vec::new());
+    }
+    assert_eq!(
+        (one.entries().count(), one.sum()),
+        (MAX_ORDERS, other.sum())
+    );
+    assert!(one.orders(JobId(1_999)).is_some() && one.orders(JobId(1)).is_none());
+}

@@ -15,17 +15,20 @@ impl Engine {
         fx: &mut Effects,
     ) {
         let (owner, _, mut ctx) = self.split(now, fx);
-        let reply = match (
+        let (edit, orders) = (
             owner.edit_for(&command, &mut ctx),
-            self.apply_command(now, request, command, fx),
-        ) {
-            (Some(edit), Some(result)) => {
-                let (owner, _, mut ctx) = self.split(now, fx);
-                owner
-                    .record_edit(request, edit, result, &mut ctx)
-                    .err()
-                    .map(Err)
-            }
+            owner.orders_for(&command, &ctx),
+        );
+        let result = self.apply_command(now, request, command, fx);
+        let (owner, _, mut ctx) = self.split(now, fx);
+        if let Some(orders) = orders.filter(|_| !matches!(result, Some(Err(_)))) {
+            owner.record_orders(orders, &mut ctx);
+        }
+        let reply = match (edit, result) {
+            (Some(edit), Some(result)) => owner
+                .record_edit(request, edit, result, &mut ctx)
+                .err()
+                .map(Err),
             (_, reply) => reply,
         };
         let Some(reply) = reply else {

@@ -4,6 +4,7 @@
 mod actions;
 mod commands;
 mod lost;
+mod orders;
 mod status;
 mod sync;
 
@@ -21,6 +22,7 @@ use crate::declared::{Declarations, Key, name_of};
 use crate::input::RequestId;
 use crate::job::Job;
 use crate::versions::knows_v11;
+pub(super) use orders::scale_version;
 use sync::PendingCommand;
 
 /// Interval at which a service is checked while it waits for something.
@@ -68,6 +70,7 @@ pub(super) struct Reconciler {
     /// The nodes that must stay in a partial view, and until when.
     contacts: BTreeMap<NodeId, Time>,
     has_new_contacts: bool,
+    has_new_orders: bool,
     started: Time,
     /// The earliest time for another comparison in a large cluster.
     next_comparison: Time,
@@ -151,6 +154,7 @@ impl Reconciler {
                 ),
                 Entry::Service(it) => drop(self.due.insert(it.name.clone())),
                 Entry::Definition(_, spec) => drop(self.due.insert(name_of(spec))),
+                Entry::Orders(_) => self.has_new_orders = true,
                 Entry::Revision(_) => {}
             }
         }
@@ -250,6 +254,7 @@ impl Owner {
             },
             ctx,
         );
+        self.follow_orders(ctx);
         self.compare_with_unlinked(ctx);
     }
 
@@ -259,6 +264,10 @@ impl Owner {
 
     /// Reconciles the services that have changed.
     pub(super) fn reconcile(&mut self, ctx: &mut Ctx<'_>) {
+        if std::mem::take(&mut self.reconciler.has_new_orders) {
+            self.follow_orders(ctx);
+            self.schedule_sweep(ctx);
+        }
         if !self.reconciler.due.is_empty() {
             self.run_pass(Pass::default(), ctx);
         }

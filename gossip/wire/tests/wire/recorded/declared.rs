@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use starling_wire::declared::{
-    Current, DeclaredMessage, Entry, Failure, Orphan, Phase, Project, Register, Revision, Service,
-    Stamp, Verb, Verdict, Version,
+    Current, DeclaredMessage, Entry, Failure, Orders, Orphan, Phase, Project, Register, Revision,
+    Service, Stamp, Verb, Verdict, Version,
 };
 use starling_wire::jobs::JobMessage;
 use starling_wire::{Digest, JobId, StaticHash, Time};
@@ -23,7 +23,7 @@ fn register<T>(value: T, verb: Verb) -> Register<T> {
     }
 }
 
-pub(crate) fn messages() -> [(&'static str, JobMessage); 12] {
+pub(crate) fn messages() -> [(&'static str, JobMessage); 13] {
     let (job, hash, stamp, name) = (
         JobId(7),
         StaticHash([2; 16]),
@@ -97,6 +97,14 @@ pub(crate) fn messages() -> [(&'static str, JobMessage); 12] {
             DeclaredMessage::Store(9, rows[..1].to_vec()),
         ),
         ("declared-entries", DeclaredMessage::Entries(rows)),
+        (
+            "declared-orders",
+            DeclaredMessage::Entries(vec![Entry::Orders(Orders {
+                service: job,
+                stopped: Time(5),
+                scaled: (Time(6), 2),
+            })]),
+        ),
         ("declared-stored", DeclaredMessage::Stored(9)),
         ("declared-locate", DeclaredMessage::Locate(vec![job])),
         ("declared-located", DeclaredMessage::Located(vec![job])),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::{IteratorRandom, SliceRandom};
 use starling_wire::declared::{DeclaredMessage, Entry, Verb};
+use starling_wire::job::MAX_COUNT;
 use starling_wire::replicas::MAX_OWNERS;
 use starling_wire::{JobId, NodeId};
 
@@ -126,6 +127,7 @@ impl Owner {
     fn receive_rows(&mut self, from: NodeId, mut rows: Vec<Entry>, ctx: &mut Ctx<'_>) {
         rows.retain(|row| match row {
             Entry::Definition(_, spec) => spec.check().is_ok(),
+            Entry::Orders(it) => it.scaled.1 <= MAX_COUNT,
             Entry::Service(it) => it.current.iter().all(|it| it.owners.len() <= MAX_OWNERS),
             _ => true,
         });

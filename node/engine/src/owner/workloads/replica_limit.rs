@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_wire::job::{MAX_COUNT, Partition};
-use starling_wire::{JobId, JobSpec, SpecError, TaskId};
+use starling_wire::{JobId, JobSpec, Scale, SpecError, TaskId};
 
 use super::updates::emit_job_event;
 use crate::context::Ctx;
 use crate::effect::{CommandError, EventKind, Reply};
 use crate::job::{Job, JobState, Task, TaskState};
 use crate::owner::Owner;
+use crate::owner::reconciler::scale_version;
 use crate::owner::timers::Timer;
 use crate::replicas::{DRAIN_PERIOD, is_service};
 use crate::saved;
@@ -250,15 +251,18 @@ impl Owner {
 
     /// Changes the desired number of a job's tasks on all its owners.
     pub(in crate::owner) fn set_count(&mut self, id: JobId, count: u32, ctx: &mut Ctx<'_>) {
-        let Some((mut scale, others)) = self
-            .jobs
-            .get(&id)
-            .map(|job| (job.scale, job.owners.clone()))
-        else {
+        let Some(job) = self.jobs.get(&id) else {
             return;
         };
-        (scale.version, scale.count) = (scale.version.saturating_add(1), count);
-        self.rescale(id, scale, ctx);
+        let (mut version, others) = (job.scale.version.saturating_add(1), job.owners.clone());
+        if job.spec.sizing.is_default()
+            && !job.spec.sharing.each_node
+            && !job.spec.batch.needs_host()
+            && !self.is_declared(&job.spec)
+        {
+            version = version.max(scale_version(job, self.after_commands(job, ctx)));
+        }
+        self.rescale(id, Scale { version, count }, ctx);
         for owner in others.into_iter().filter(|owner| *owner != ctx.me) {
             self.replication.send_state(owner, id, None);
         }
@@ -302,12 +306,7 @@ impl Owner {
     }
 
     /// Applies a new scale from a user or from another owner.
-    pub(in crate::owner) fn rescale(
-        &mut self,
-        id: JobId,
-        scale: starling_wire::Scale,
-        ctx: &mut Ctx<'_>,
-    ) {
+    pub(in crate::owner) fn rescale(&mut self, id: JobId, scale: Scale, ctx: &mut Ctx<'_>) {
         let added = self.jobs.rescale(id, scale);
         let Some(job) = self.jobs.get_mut(&id) else {
             return;

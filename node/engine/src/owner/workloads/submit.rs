@@ -56,17 +56,23 @@ impl Owner {
         check_feasible(&spec, spec.replaces.is_some(), ctx)?;
         let stopped = stopped
             .and_then(|id| self.jobs.get(&id))
-            .filter(|job| job.spec.partition == Partition::Stop);
-        let (service, grantors) = (
-            stopped.map(Job::service),
-            stopped.and_then(|job| self.binding_grantors(job, ctx)),
-        );
+            .filter(|job| job.spec.partition == Partition::Stop || self.takes_orders(job, ctx));
+        let lineage = stopped.map(|job| (Some(job.service()), self.after_commands(job, ctx)));
+        let grantors = stopped
+            .filter(|job| job.spec.partition == Partition::Stop)
+            .and_then(|job| self.binding_grantors(job, ctx));
         self.make_space(&spec, ctx)?;
         let id = if grantors.is_none() && self.will_declare(&spec, ctx) {
             self.submit_declared(spec, ctx)?
         } else {
             let mut job = self.new_job(spec, grantors, ctx)?;
-            job.first_version = job.first_version.or(service);
+            if let Some(lineage) = lineage {
+                (job.first_version, job.submitted) = lineage;
+                if self.takes_orders(&job, ctx) {
+                    // The later of two starts stops the job of the earlier one, so they must not derive one ID.
+                    job.id = JobId(ctx.rng.random());
+                }
+            }
             let id = job.id;
             self.take(job, ctx);
             id
@@ -135,7 +141,7 @@ impl Owner {
             job.term = epoch::first_term_of(ctx.me);
         }
         job.sizes.calibration = calibration;
-        self.continue_lineage(&mut job);
+        self.continue_lineage(&mut job, ctx);
         Ok(job)
     }
 

@@ -28,13 +28,16 @@ const QUERY_FANOUT: usize = 64;
 
 impl Owner {
     /// Links a new update to its service. It is dated after the versions before it, however the clocks differ.
-    pub(in crate::owner) fn continue_lineage(&self, job: &mut Job) {
+    pub(in crate::owner) fn continue_lineage(&self, job: &mut Job, ctx: &Ctx<'_>) {
         let Some(before) = job.spec.replaces.and_then(|id| self.jobs.get(&id)) else {
             return;
         };
         let sibling = self.workloads.updates.successor_submitted(before.id);
         let latest = sibling.map_or(before.submitted, |at| before.submitted.max(at));
         job.submitted = job.submitted.max(latest + Duration::from_micros(1));
+        if !self.is_declared(&job.spec) {
+            job.submitted = job.submitted.max(self.after_commands(before, ctx));
+        }
         job.first_version = Some(before.service());
     }
 

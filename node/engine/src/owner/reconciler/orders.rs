@@ -1,0 +1,122 @@
+//! Commands for services without a declaration. A command names one job ID, but the other side of a partition may have
+//! replaced that version. So the table stores the command under the ID of the service's first version.
+
+use std::time::Duration;
+
+use starling_wire::declared::{Entry, Orders};
+use starling_wire::{JobId, Scale, Time};
+
+use super::is_holder;
+use crate::context::Ctx;
+use crate::input::{Command, Target};
+use crate::job::{Job, JobState};
+use crate::owner::Owner;
+use crate::owner::workloads::cluster_date;
+use crate::replicas::is_service;
+
+/// The unit of [`scale_version`]. After 13 years the versions only count the changes.
+const SCALE_UNIT: Duration = Duration::from_millis(100);
+/// The versions that remain for counting then.
+const SPARE_VERSIONS: u32 = 1 << 24;
+
+/// The version of a count that a user has set at `date`. It grows with time, so that owners without the table also keep
+/// the later count.
+pub(in crate::owner) fn scale_version(job: &Job, date: Time) -> u32 {
+    let units = date
+        .since(job.submitted)
+        .as_micros()
+        .div_ceil(SCALE_UNIT.as_micros());
+    u32::try_from(units)
+        .unwrap_or(u32::MAX)
+        .min(u32::MAX - SPARE_VERSIONS)
+}
+
+/// Whether a job has the count of the version that it was started from.
+fn inherits_count(job: &Job) -> bool {
+    job.spec.replaces.is_none() && job.first_version.is_some() && job.scale.is_original()
+}
+
+impl Owner {
+    pub(in crate::owner) fn takes_orders(&self, job: &Job, ctx: &Ctx<'_>) -> bool {
+        is_service(&job.spec)
+            && !job.spec.batch.needs_host()
+            && !self.is_declared(&job.spec)
+            && is_holder(&ctx.me, ctx.gossip)
+    }
+
+    /// The row that a command writes if it succeeds.
+    pub(crate) fn orders_for(&self, command: &Command, ctx: &Ctx<'_>) -> Option<Orders> {
+        let (id, count) = match command {
+            Command::Stop(Target::Job(id)) | Command::Start(id) => (id, None),
+            Command::Scale { job, count } => (job, Some(*count)),
+            _ => return None,
+        };
+        let job = self
+            .jobs
+            .get(id)
+            .filter(|job| self.takes_orders(job, ctx))?;
+        // A user may stop a version that is on its way out.
+        let is_outdated =
+            job.is_rolled_back() || (job.state == JobState::Active && self.is_replaced(*id));
+        let at = self.after_commands(job, ctx);
+        let inherited = match command {
+            Command::Start(_) if !inherits_count(job) => {
+                (job.submitted + SCALE_UNIT * job.scale.version, job.wanted())
+            }
+            _ => (Time::ZERO, 0),
+        };
+        (!is_outdated).then(|| Orders {
+            service: job.service(),
+            stopped: count.map_or(at, |_| Time::ZERO),
+            scaled: count.map_or(inherited, |count| (at, count)),
+        })
+    }
+
+    /// The present date, but later than a version and the commands for its service, however the clocks differ.
+    pub(in crate::owner) fn after_commands(&self, job: &Job, ctx: &Ctx<'_>) -> Time {
+        let orders = self.declarations().orders(job.service());
+        let last = orders.map_or(job.submitted, |it| it.last().max(job.submitted));
+        cluster_date(ctx).max(last + Duration::from_micros(1))
+    }
+
+    pub(crate) fn record_orders(&mut self, orders: Orders, ctx: &mut Ctx<'_>) {
+        self.reconciler.write(vec![Entry::Orders(orders)], ctx);
+        self.push_declarations(ctx);
+    }
+
+    /// Applies the commands that have missed local versions. Any owner does so, because the acting one may lack the table.
+    pub(super) fn follow_orders(&mut self, ctx: &mut Ctx<'_>) {
+        let active = self
+            .jobs
+            .values()
+            .filter(|job| job.state == JobState::Active && self.takes_orders(job, ctx));
+        let ordered =
+            active.filter_map(|job| Some((job.id, self.declarations().orders(job.service())?)));
+        for (id, orders) in ordered.collect::<Vec<_>>() {
+            self.apply_orders(id, orders, ctx);
+        }
+    }
+
+    fn apply_orders(&mut self, id: JobId, orders: Orders, ctx: &mut Ctx<'_>) {
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
+        let scale = Scale {
+            version: scale_version(job, orders.scaled.0)
+                .max((inherits_count(job) && orders.scaled.1 > 0).into()),
+            count: orders.scaled.1,
+        };
+        let is_scalable = job.spec.sizing.is_default()
+            && !job.spec.sharing.each_node
+            && !job.is_updating()
+            && !job.is_rolled_back()
+            && !self.is_replaced(id);
+        if job.submitted < orders.stopped {
+            // It is active, so the stop is not refused.
+            let _ = self.stop_alone(Target::Job(id), ctx);
+        } else if is_scalable && scale.version > job.scale.version && scale.count != job.wanted() {
+            self.replication.broadcast_state(job, None, ctx.me);
+            self.rescale(id, scale, ctx);
+        }
+    }
+}
