@@ -95,11 +95,15 @@ impl CopyPolicy {
                 ));
             }
         }
-        if keeps && policy.lost_after_ms.is_none() {
+        if keeps
+            && !["copies=", "lost_after="]
+                .iter()
+                .any(|it| options.contains(it))
+        {
             return Err(SpecError::new(
                 "volumes",
-                "`partition=keep` has no effect without `lost_after`",
-                "add `lost_after`, or omit it",
+                "`partition=keep` has no effect without `copies` or `lost_after`",
+                "add one of them, or omit it",
             ));
         }
         let has_policy = before.is_some() || others.len() < options.split(',').count();
@@ -125,15 +129,21 @@ impl CopyPolicy {
     /// The inverse of [`Self::parse`].
     #[doc(hidden)]
     pub fn join_all(&self, volume: &str, keeps: bool) -> String {
-        let count = usize::from(keeps && self.lost_after_ms.is_some());
-        self.join(volume)
-            .replacen(",lost_after=", ",partition=keep,lost_after=", count)
+        let mut text = self.join(volume);
+        if keeps {
+            let later = [",lost_after=", ",before="]
+                .iter()
+                .filter_map(|it| text.find(it))
+                .min();
+            text.insert_str(later.unwrap_or(text.len()), ",partition=keep");
+        }
+        text
     }
 }
 
 #[doc(hidden)]
 impl crate::JobSpec {
-    /// Whether the tasks keep running on a home that other members may replace.
+    /// Whether the tasks run on a home that other members may replace, and create volumes without a majority.
     pub const fn writes_in_minority(&self) -> bool {
         self.group.writes_in_minority
     }

@@ -258,7 +258,6 @@ impl Engine {
             return;
         }
         self.host.scouts_mut().on_link_up(&peer, now);
-        self.members.on_contact(peer, &mut fx.saves);
         self.comparisons.new_peers.insert(peer);
         if self.gossip.sees_all() && self.gossip.state(&peer) == Some(MemberState::Alive) {
             self.split(now, fx).0.on_reconnected(peer);
@@ -303,7 +302,9 @@ impl Engine {
             self.gossip.keep_links(hosts);
         }
         // No short-circuiting: each call also resets its flag.
-        let changed = self.owner.peers_changed() | self.host.peers_changed();
+        let changed = self.owner.peers_changed()
+            | self.host.peers_changed()
+            | std::mem::take(&mut self.volumes.quorum.has_new_contacts);
         let in_groups = !is_one_group(&self.gossip);
         let regrouped =
             in_groups && (self.group.take_changed() | self.host.scouts_mut().take_changed());
@@ -311,7 +312,8 @@ impl Engine {
             let watched = self
                 .owner
                 .monitored_peers(self.gossip.me())
-                .chain(self.host.owners());
+                .chain(self.host.owners())
+                .chain(self.volumes.quorum.contacts.iter().copied());
             let known = self.host.known_owners().chain(self.owner.partners());
             let grouped = self.host.scouts().scouts().chain(self.group.members(now));
             let known = known.chain(grouped.filter(|_| in_groups));

@@ -31,9 +31,12 @@ pub(crate) struct MemberRow {
     gone: Option<Time>,
     #[serde(rename = "l")]
     has_left: bool,
-    /// It saw this node shut down, and has had no contact with it since.
+    /// It saw this node shut down, and has not asked it for a confirmation since.
     #[serde(rename = "s")]
     saw_shutdown: bool,
+    /// In a cluster of two, its incarnation when both clocks were last equal.
+    #[serde(rename = "c", skip_serializing_if = "Option::is_none")]
+    equal_clock: Option<u32>,
 }
 
 #[derive(Debug, Default)]
@@ -41,6 +44,8 @@ pub(crate) struct Members {
     rows: BTreeMap<NodeId, MemberRow>,
     next_refresh: Time,
     started: Time,
+    /// Whether those clocks have been equal since this daemon's start.
+    had_equal_clock: bool,
 }
 
 impl Members {
@@ -49,6 +54,7 @@ impl Members {
             rows,
             next_refresh: now,
             started: now,
+            had_equal_clock: false,
         }
     }
 
@@ -98,6 +104,7 @@ impl Members {
                 gone: is_gone.then(|| gossip.date_at(member.since)),
                 has_left,
                 saw_shutdown: before.is_some_and(|it| it.saw_shutdown),
+                equal_clock: before.and_then(|it| it.equal_clock),
             };
             let save = save_member(member.node, Some(&row));
             saves.push(if before.is_some_and(|it| it.has_left != has_left) {
@@ -107,6 +114,37 @@ impl Members {
             });
             self.rows.insert(member.node, row);
         }
+        self.compare_clocks(gossip, now, saves);
+    }
+
+    /// The other member of a cluster of two.
+    fn partner<'a>(&self, gossip: &'a Gossip) -> Option<Member<'a>> {
+        gossip.member(self.rows.keys().next().filter(|_| self.rows.len() == 1)?)
+    }
+
+    fn compare_clocks(&mut self, gossip: &Gossip, now: Time, saves: &mut Vec<Save>) -> Option<()> {
+        let partner = self.partner(gossip)?;
+        let is_equal = !gossip.date_of(&partner.node, now)?.1;
+        // The first sample of this node's clock may be late.
+        self.had_equal_clock |= is_equal && now.since(self.started) >= DISCOVERY_TIME;
+        let (row, equal_clock) = (
+            self.rows.get_mut(&partner.node)?,
+            is_equal.then_some(partner.incarnation),
+        );
+        if self.had_equal_clock && row.equal_clock != equal_clock {
+            row.equal_clock = equal_clock;
+            saves.push(save_member(partner.node, Some(row)).lazy());
+        }
+        Some(())
+    }
+
+    /// Two clocks have no majority. This is the time on the other one, if it kept running while this node restarted with
+    /// another time.
+    pub(crate) fn steady_date(&self, gossip: &Gossip, now: Time) -> Option<Time> {
+        let partner = self.partner(gossip).filter(|_| !self.had_equal_clock)?;
+        let (date, differs) = gossip.date_of(&partner.node, now)?;
+        (differs && self.rows.get(&partner.node)?.equal_clock == Some(partner.incarnation))
+            .then_some(date)
     }
 
     /// The members that are not in the view. A partial view lacks live members too, so there are none then.
@@ -164,6 +202,7 @@ impl Members {
         }
     }
 
+    /// A home asks for a confirmation, so it knows that this node has returned. A connection would not prove that.
     pub(crate) fn on_contact(&mut self, node: NodeId, saves: &mut Vec<Save>) {
         if let Some(row) = self.rows.get_mut(&node).filter(|it| it.saw_shutdown) {
             row.saw_shutdown = false;
@@ -177,6 +216,6 @@ impl Members {
     }
 }
 
-fn counts(node: &NodeId, gossip: &Gossip) -> bool {
+pub(crate) fn counts(node: &NodeId, gossip: &Gossip) -> bool {
     gossip.roster().is_member(node) && !gossip.is_removed(node)
 }

@@ -205,6 +205,11 @@ impl Volumes {
         let copies = &self.copies;
         !(copies.promotions.is_empty() && copies.older.is_empty())
             || self.local.all.values().any(is_active)
+            || self
+                .quorum
+                .confirmations
+                .keys()
+                .any(|name| self.home(name).is_none())
     }
 
     /// Why no task may use a volume on this node, with the remedy.
@@ -214,9 +219,9 @@ impl Volumes {
         }
         let local = self.local.all.get(volume);
         if self.quorum.is_fenced(volume) && local.is_none_or(|it| it.fault().is_none()) {
-            return Some(match self.get(volume).filter(|it| it.node.is_some()) {
+            return Some(match self.get(volume).filter(|it| it.node.is_some() && local.is_none_or(|it| !it.record.is_unborn)) {
 Some(home) => format!("its node is in a minority, and the other members may promote a copy; if they are switched off, run `starling volume adopt {volume} {}`", home.host),
-None => "its node is in a minority, and the other members may create it too; remove lost members with `starling nodes rm`, or add `partition=keep` to the volume".to_owned(),
+None => "its node reaches no majority, and the other members may have created it; start them, remove lost ones with `starling nodes rm`, or add `partition=keep` to the volume".to_owned(),
 });
         }
         let local = local?;

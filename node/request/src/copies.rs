@@ -59,7 +59,10 @@ mod tests {
             ..JobRequest::new([""; 0])
         };
         let unleased = JobRequest {
-            volumes: vec!["db:copies=1,every=15m,partition=keep,lost_after=10m".into()],
+            volumes: vec![
+                "db:copies=1,every=15m,partition=keep,lost_after=10m".into(),
+                "log:copies=1,every=15m,partition=keep,before=sync".into(),
+            ],
             ..process.clone()
         };
         for request in [process, container, unleased] {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use starling_wire::batch::BatchMessage;
 use starling_wire::jobs::JobMessage;
 use starling_wire::proofs::Proven;
+use starling_wire::quorum::QuorumMessage;
 use starling_wire::sharing::{Preemptible, SharingMessage};
 use starling_wire::{Message, NodeId, Time, decode_frame};
 
@@ -204,7 +205,9 @@ impl Engine {
             }
             SharingMessage::Usage(entry, report) => self.on_usage(from, (entry, report), now, fx),
             SharingMessage::Quorum(message) => {
-                self.members.on_contact(from, &mut fx.saves);
+                if matches!(message, QuorumMessage::Confirm(..)) {
+                    self.members.on_contact(from, &mut fx.saves);
+                }
                 self.volume_manager(now, fx).quorum_message(from, message);
             }
             SharingMessage::Declared(message) => self.declared_message(from, message, now, fx),

@@ -1,6 +1,7 @@
 //! Rows about the volume data on this node. Their keys begin with `x/`, which earlier versions skip.
 
 use serde::Serialize;
+use starling_wire::quorum::Panel;
 
 use super::{Saved, SavedError, bad_key, put, remove, value_of};
 use crate::effect::Save;
@@ -15,6 +16,7 @@ const USAGE: &[u8] = b"x/u/";
 const OLDER: &[u8] = b"x/o/";
 const GRANT: &[u8] = b"x/p/";
 const DIVERGED: &[u8] = b"x/w/";
+const PANEL_KEY: &[u8] = b"x/q/";
 const HANDOVER_KEY: &[u8] = b"x/h/";
 
 impl Saved {
@@ -43,6 +45,7 @@ impl Saved {
                     volumes.quorum.grants.insert(name()?, grant);
                 }
                 DIVERGED => drop(local.diverged.insert(name()?)),
+                PANEL_KEY => volumes.quorum.panel = Some(value_of(value, "voters on volumes")?),
                 HANDOVER_KEY => local.hands_over = true,
                 _ => {}
             }
@@ -73,6 +76,10 @@ pub(crate) fn save_older(volume: &str, older: Option<&Older>) -> Save {
 
 pub(crate) fn save_grant(volume: &str, grant: Option<&Grant>) -> Save {
     row(GRANT, volume, grant)
+}
+
+pub(crate) fn save_panel(panel: &Panel) -> Save {
+    row(PANEL_KEY, "", Some(panel))
 }
 
 pub(crate) fn save_diverged(leftover: &str, on: bool) -> Save {

@@ -64,8 +64,13 @@ impl Usage {
             .filter_map(|it| it.lost_after_ms)
             .max();
         longest
-            .filter(|_| !self.pinned && !self.runs_in_minority)
+            .filter(|_| self.is_exclusive())
             .map(Duration::from_millis)
+    }
+
+    /// Whether the job has copied volumes that no other node may use at the same time.
+    pub(crate) fn is_exclusive(&self) -> bool {
+        !self.policies.is_empty() && !self.pinned && !self.runs_in_minority
     }
 
     /// Whether a job's usage matters after its tasks have ended. A one-off job without copies leaves no trace.
@@ -95,6 +100,8 @@ pub(crate) struct Group {
     pub(crate) fails_over: bool,
     /// The shortest [`Usage::lease`].
     pub(crate) lease: Option<Duration>,
+    /// Whether [`Usage::is_exclusive`] holds for any job.
+    pub(crate) is_exclusive: bool,
 }
 
 impl Group {
@@ -153,6 +160,7 @@ fn group(names: &BTreeSet<&str>, usages: &[&Usage]) -> Option<Group> {
         constraints: copying.flat_map(|u| u.constraints.clone()).collect(),
         is_movable: volumes.len() == names.len() && usages.iter().all(|usage| !usage.pinned),
         lease: usages.iter().filter_map(|it| it.lease()).min(),
+        is_exclusive: usages.iter().any(|it| it.is_exclusive()),
         fails_over,
         volumes,
     })

@@ -5,6 +5,7 @@ mod checks;
 mod copies;
 mod leases;
 mod moves;
+mod panel;
 mod promotion;
 #[cfg(test)]
 mod tests;
@@ -84,9 +85,9 @@ impl Manager<'_> {
         self.compare_with_copies();
         // These tasks kept running or exited while the daemon was down.
         let survivors = self.host.specs_of_surviving_tasks();
-        // A task that only waited for its lease has created nothing.
+        // A task that only waited for its lease, or for a majority, has created nothing.
         let may_have_started = |spec: &JobSpec| {
-            spec.partition == Partition::Keep
+            (spec.partition == Partition::Keep && spec.volume_copies.is_empty())
                 || survivors.iter().any(|it| **it == *spec)
                 || spec
                     .kept_volumes()
@@ -121,12 +122,17 @@ impl Manager<'_> {
         self.compare_with_copies();
         let users = self.host.volume_users();
         self.confirm_volumes(&users);
-        self.release_starts(&users);
+        let has_started = self.release_starts(&users);
         let users = self.host.volume_users();
+        if has_started {
+            // The executor gets the leases together with the starts.
+            self.confirm_volumes(&users);
+        }
         self.release_unused_homes();
         self.check_volumes(&users);
         self.restore_lost_volumes();
         self.continue_failovers();
+        self.update_contacts();
         self.begin_promotions(&users);
         self.evict_misplaced_tasks(&users);
         let groups = self.volumes.groups();

@@ -9,16 +9,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use starling_gossip::{Gossip, Member, MemberState};
-use starling_wire::ids::rendezvous;
-use starling_wire::{NodeId, Time, VolumeHome};
+use starling_wire::quorum::Panel;
+use starling_wire::{Load, NodeId, Time, VolumeHome};
 
-use crate::members::Members;
+use crate::members::{Members, counts};
 use crate::versions::knows_v12;
 
 /// Up to this number of members, all of them vote.
 const MAX_FULL_VOTE: usize = 64;
-/// Number of other members that vote in a larger cluster.
-const SAMPLE: usize = 14;
 
 /// The members that vote on a home, except that node.
 pub(crate) struct Voters<'a> {
@@ -29,18 +27,45 @@ pub(crate) struct Voters<'a> {
 }
 
 impl<'a> Voters<'a> {
-    pub(crate) fn on(home: NodeId, members: &'a Members, gossip: &'a Gossip) -> Self {
-        let mut others: Vec<_> = members.all(gossip).filter(|it| it.node != home).collect();
-        if others.len() >= MAX_FULL_VOTE {
-            others.sort_by_cached_key(|it| rendezvous(home.head(), it.node.head()));
-            others.truncate(SAMPLE);
-        }
-        let is_member = !gossip.is_removed(&home) && gossip.roster().is_member(&home);
+    /// The home's panel, or else all members.
+    pub(crate) fn on(
+        home: NodeId,
+        panel: Option<&Panel>,
+        members: &'a Members,
+        gossip: &'a Gossip,
+    ) -> Self {
+        let others: Vec<_> = match panel {
+            Some(panel) => panel
+                .voters
+                .iter()
+                .filter(|it| counts(it, gossip))
+                .map(|it| panelist(*it, members, gossip))
+                .collect(),
+            None => members.all(gossip).filter(|it| it.node != home).collect(),
+        };
+
         Self {
-            total: others.len() + usize::from(is_member),
+            total: others.len() + usize::from(counts(&home, gossip)),
             others,
             gossip,
         }
+    }
+
+    /// Whether the cluster is too large for all members to vote.
+    pub(crate) fn need_panel(&self) -> bool {
+        self.total > MAX_FULL_VOTE || !self.gossip.sees_all()
+    }
+
+    /// Whether the home and the members that agree are more than half. Those that have shut down count for neither side.
+    pub(crate) fn is_majority(&self, agrees: impl Fn(&Member<'_>) -> bool) -> bool {
+        let present = self
+            .others
+            .iter()
+            .filter(|it| it.state != MemberState::Left);
+        let agreeing = present
+            .clone()
+            .filter(|it| self.is_implied(it) || agrees(it));
+        2 * agreeing.count() >= present.count()
     }
 
     /// One of two nodes has to decide alone.
@@ -71,25 +96,18 @@ impl<'a> Voters<'a> {
     }
 
     /// The start of the home's lease. A member that has shut down does not vote until it has reached the home again.
-    /// Half of the members suffice, unless the volume `is_new`: the other half could create it too.
-    pub(crate) fn lease_start(
-        &self,
-        answers: &BTreeMap<NodeId, Time>,
-        is_new: bool,
-        now: Time,
-    ) -> Option<Time> {
-        let granted = |it: &Member<'_>| match it.state == MemberState::Left || self.is_implied(it) {
+    /// Half of the members suffice.
+    pub(crate) fn lease_start(&self, answers: &BTreeMap<NodeId, Time>, now: Time) -> Option<Time> {
+        let granted = |it: &Member<'_>| match it.state == MemberState::Left
+            || (it.state == MemberState::Alive && self.is_implied(it))
+        {
             true => Some(now),
             false => answers.get(&it.node).copied(),
         };
         let mut times: Vec<_> = self.others.iter().map(granted).collect();
         times.sort_unstable();
-        let spared = if is_new {
-            self.total.saturating_sub(self.majority())
-        } else {
-            self.majority() - 1
-        };
-        times.get(spared).copied().unwrap_or(Some(now))
+
+        times.get(self.majority() - 1).copied().unwrap_or(Some(now))
     }
 
     /// Whether a majority has answered requests that were sent at `since` or later.
@@ -101,6 +119,25 @@ impl<'a> Voters<'a> {
     }
 }
 
+/// A member of a panel. With partial views, one that has shut down does not remember to abstain, so it counts as dead.
+fn panelist<'a>(node: NodeId, members: &'a Members, gossip: &'a Gossip) -> Member<'a> {
+    let member = gossip
+        .member(&node)
+        .or_else(|| members.unseen(gossip).find(|it| it.node == node));
+    member
+        .filter(|it| it.state != MemberState::Left || gossip.sees_all())
+        .unwrap_or_else(|| Member {
+            node,
+            state: MemberState::Dead,
+            incarnation: 0,
+            fixed: None,
+            load: Load::default(),
+            age: Duration::ZERO,
+            linked: false,
+            since: Time::ZERO,
+        })
+}
+
 /// The confirmations that this node has collected for a volume since its start, in one term of the home.
 #[derive(Debug, Default)]
 pub(crate) struct Confirmations {
@@ -109,7 +146,7 @@ pub(crate) struct Confirmations {
     /// Zero if the tasks need no lease.
     pub(crate) lease: Duration,
     pub(crate) usages: ByteBuf,
-    /// When the lease's length or the usages last changed.
+    /// When the lease's length, the usages or the panel last changed.
     pub(crate) changed: Time,
     /// The time of the last request that each member has confirmed.
     pub(crate) answers: BTreeMap<NodeId, Time>,
@@ -129,6 +166,16 @@ pub(crate) struct Confirmations {
     pub(crate) may_start: bool,
     /// The tasks were stopped for lack of a lease.
     pub(crate) is_fenced: bool,
+    /// The number of voters before that.
+    pub(crate) total: usize,
+}
+
+impl Confirmations {
+    /// The claim has changed, so all members must get it again.
+    pub(crate) fn announce(&mut self, now: Time) {
+        self.informed.clear();
+        (self.changed, self.last_request) = (now, None);
+    }
 }
 
 /// This node's grant to the home of a volume.
@@ -140,6 +187,8 @@ pub(crate) struct Grant {
     /// The usages, which this node adopts if it becomes the home.
     #[serde(rename = "u")]
     pub(crate) usages: ByteBuf,
+    #[serde(rename = "p", skip_serializing_if = "Option::is_none")]
+    pub(crate) panel: Option<Panel>,
     /// After a restart, the grant counts from that.
     #[serde(skip)]
     pub(crate) given: Option<Time>,
@@ -150,11 +199,13 @@ pub(crate) struct Grant {
 pub(crate) struct Poll {
     pub(crate) home: VolumeHome,
     pub(crate) votes: BTreeMap<NodeId, Time>,
+    /// The latest one that a voter has named.
+    pub(crate) panel: Option<Panel>,
     pub(crate) next_request: Time,
     pub(crate) expires: Time,
 }
 
-/// All tables are by volume.
+/// All maps are by volume.
 #[derive(Debug, Default)]
 pub(crate) struct Quorum {
     pub(crate) confirmations: BTreeMap<String, Confirmations>,
@@ -162,9 +213,25 @@ pub(crate) struct Quorum {
     pub(crate) polls: BTreeMap<String, Poll>,
     /// The terms that this node has voted to end, and when.
     pub(crate) votes: BTreeMap<String, (u32, Time)>,
+    /// The nodes that may create a volume after a term, and until when.
+    pub(crate) creators: BTreeMap<(String, u32), (NodeId, Time)>,
+    /// The panel of this node's volumes.
+    pub(crate) panel: Option<Panel>,
+    /// Since when it has lacked a live member.
+    pub(crate) vacant: Option<Time>,
+    /// The nodes that must stay in a partial view.
+    pub(crate) contacts: BTreeSet<NodeId>,
+    pub(crate) has_new_contacts: bool,
 }
 
 impl Quorum {
+    pub(crate) fn creator(&self, volume: &str, term: u32, now: Time) -> Option<NodeId> {
+        self.creators
+            .get(&(volume.to_owned(), term))
+            .filter(|it| now < it.1)
+            .map(|it| it.0)
+    }
+
     pub(crate) fn is_fenced(&self, volume: &str) -> bool {
         self.confirmations
             .get(volume)

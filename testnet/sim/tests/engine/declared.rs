@@ -14,7 +14,7 @@ use crate::common::{ask, plain_service, running};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 /// The size of the clusters that get small views.
-const PARTIAL: usize = 150;
+pub(crate) const PARTIAL: usize = 150;
 
 pub(crate) fn cluster(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
     let mut options = Options::new(nodes);

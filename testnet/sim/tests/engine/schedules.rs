@@ -392,3 +392,21 @@ fn a_partition_does_not_duplicate_at_most_once_runs() {
         assert!(acting_job(&world, job).is_some_and(|job| !job.state.is_over()));
     }
 }
+
+#[test]
+fn one_of_two_that_restarts_with_a_wrong_clock_follows_the_other() {
+    for (restarted, ahead) in [(0, 2_400), (0, -2_400), (1, 2_400)] {
+        let (mut world, nodes) = formed(1, 2);
+        world.submit(nodes[0], every("0 * * * *", 1_000)).unwrap();
+        world.run_for(5 * MINUTE);
+        world.kill(nodes[restarted], false);
+        world.set_clock(nodes[restarted], ahead);
+        world.boot(nodes[restarted]);
+        world.run_for(2 * HOUR);
+        let starts: Vec<u64> = runs(&world).values().map(|starts| starts[0]).collect();
+        assert!(
+            starts.len() == 2 && starts.iter().all(|at| at % 3_600 < 5),
+            "{starts:?}"
+        );
+    }
+}

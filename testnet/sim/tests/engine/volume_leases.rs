@@ -8,7 +8,7 @@ use starling_sim::sim::World;
 use starling_wire::{CopyPolicy, JobId, JobSpec, NodeId};
 
 use crate::common::{ask, plain_service, running};
-use crate::declared::{SECOND, cluster, others};
+use crate::declared::{PARTIAL, SECOND, cluster, others};
 
 /// A running database with up to two copies.
 struct Database {
@@ -74,7 +74,14 @@ impl Database {
 
 #[test]
 fn an_isolated_home_stops_writing_before_the_others_promote() {
-    for (size, kills_daemon) in [(3, false), (3, true), (4, false), (5, true)] {
+    for (size, kills_daemon) in [
+        (3, false),
+        (3, true),
+        (4, false),
+        (5, true),
+        (70, false),
+        (PARTIAL, false),
+    ] {
         let mut db = Database::on(size, database());
         match kills_daemon {
             true => db.world.kill(db.home, false),
@@ -277,4 +284,37 @@ fn an_idle_volume_regains_its_copies_after_damage_and_after_a_move() {
         engine.volume_copies().filter(|it| it.is_of(home)).count(),
         2
     );
+}
+
+#[test]
+fn the_home_of_a_large_cluster_outlasts_most_of_its_first_voters() {
+    let mut db = Database::on(70, database());
+    for lost in db.rest.clone().chunks(6).take(9) {
+        lost.iter().for_each(|it| db.world.kill(*it, true));
+        assert_eq!(db.writers_after(45), [db.home]);
+    }
+    assert_eq!(db.world.starts.values().flatten().count(), 1);
+}
+
+#[test]
+fn one_of_two_creates_a_copied_volume_only_on_request_or_after_a_clean_shutdown() {
+    for (writes_in_minority, is_clean) in [(false, false), (true, false), (false, true)] {
+        let (mut world, nodes) = cluster(1, 2);
+        match is_clean {
+            true => _ = world.command(nodes[1], Command::Leave),
+            false => world.kill(nodes[1], true),
+        }
+        world.run_for(20 * SECOND);
+        let mut spec = database();
+        spec.set_writes_in_minority(writes_in_minority);
+        let job = world.submit(nodes[0], spec).unwrap();
+        world.run_for(30 * SECOND);
+        assert_eq!(
+            running(&world, job).len(),
+            usize::from(writes_in_minority || is_clean)
+        );
+        world.boot(nodes[1]);
+        world.run_for(30 * SECOND);
+        assert_eq!(running(&world, job).len(), 1);
+    }
 }

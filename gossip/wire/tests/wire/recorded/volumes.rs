@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use starling_wire::jobs::JobMessage;
-use starling_wire::quorum::{HomeClaim, QuorumMessage};
+use starling_wire::quorum::{HomeClaim, Panel, QuorumMessage};
 use starling_wire::{
     Container, CopyPolicy, Digest, JobSpec, StaticHash, Time, VolumeCopy, VolumeHome, VolumePart,
 };
@@ -71,6 +71,8 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         taken: copy.taken,
         lease_ms: 8_000,
         usages: Some(vec![0x80].into()),
+        panel: None,
+        is_exclusive: false,
     }];
     vec![
         ("claim-copied", claim),
@@ -85,6 +87,19 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         (
             "quorum-poll",
             QuorumMessage::Poll(Time(8), home.clone()).into(),
+        ),
+        (
+            "quorum-panel-vote",
+            QuorumMessage::PanelVote(
+                Time(8),
+                home.clone(),
+                Panel {
+                    home: node(4),
+                    chosen: Time(3),
+                    voters: vec![node(5)],
+                },
+            )
+            .into(),
         ),
         ("quorum-vote", QuorumMessage::Vote(Time(8), home).into()),
         ("give-volumes", JobMessage::GiveVolumes(vec![copy.clone()])),

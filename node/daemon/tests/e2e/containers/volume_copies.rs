@@ -66,8 +66,17 @@ async fn a_database_runs_elsewhere_with_its_copy_when_its_node_is_lost() {
     let shown = world.cli(0, &["volume", "inspect", "db"]).await.ok();
     assert!(shown.contains(&format!("on node-{successor}")), "{shown}");
     let lost = seconds();
+    world.fleet.kill(at, true);
+    until(
+        "the container is killed without its daemon",
+        SOON,
+        async || {
+            let running = runtimes[at - 1].docker(&["ps", "--quiet"])?;
+            running.trim().is_empty().then_some(()).ok_or(running)
+        },
+    )
+    .await;
     runtimes[at - 1].end(Signal::KILL);
-    world.fleet.kill(at, false);
     let moved = |job: &JobDetail| {
         let task = &job.tasks[0];
         let host = task

@@ -10,6 +10,7 @@ use super::{Placer, Scheduler};
 use crate::context::Ctx;
 use crate::owner::Owner;
 use crate::owner::jobs::Jobs;
+use crate::versions::knows_v12;
 
 /// Time for a returning node to report its tasks before more are placed on its volumes.
 const RETURN_DELAY: Duration = Duration::from_secs(1);
@@ -72,9 +73,18 @@ impl Scheduler {
         jobs: &Jobs,
         ctx: &Ctx<'_>,
     ) -> bool {
-        let mut homes = spec
-            .binding_volumes()
-            .map(|name| self.volume_home(name, jobs, ctx));
+        // If its first task waits for a majority, a volume cannot be created twice.
+        let is_guarded = !spec.volume_copies.is_empty()
+            && !spec.writes_in_minority()
+            && ctx
+                .members
+                .all(ctx.gossip)
+                .flat_map(|it| it.fixed)
+                .all(knows_v12);
+        let mut homes = spec.binding_volumes().map(|name| match is_guarded {
+            true => ctx.volumes.home(name),
+            false => self.volume_home(name, jobs, ctx),
+        });
         homes.any(|home| home == Some(node))
     }
 }

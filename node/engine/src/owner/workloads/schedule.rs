@@ -365,7 +365,9 @@ fn agreed_date(ctx: &Ctx<'_>) -> Option<Time> {
         let has_clock = member.fixed.is_some_and(knows_v4);
         member.node != ctx.me && member.linked && member.state.is_live() && has_clock
     });
-    ctx.gossip.agreed_date(ctx.now, others.count())
+    ctx.members
+        .steady_date(ctx.gossip, ctx.now)
+        .or_else(|| ctx.gossip.agreed_date(ctx.now, others.count()))
 }
 
 /// The agreed time, or else that of this node's clock.

@@ -124,7 +124,8 @@ impl Manager<'_> {
     }
 
     /// Starts the tasks that wait for their volumes, or returns them to their owners.
-    pub(super) fn release_starts(&mut self, users: &VolumeUsers) {
+    /// Returns whether a task starts.
+    pub(super) fn release_starts(&mut self, users: &VolumeUsers) -> bool {
         let mut started: Vec<(JobId, Arc<JobSpec>)> = Vec::new();
         for (task, spec, since) in self.host.delayed_starts() {
             let others = spec
@@ -165,6 +166,7 @@ impl Manager<'_> {
             let (_, host, mut ctx) = self.split();
             host.release_start(task, refusal, &mut ctx);
         }
+        !started.is_empty()
     }
 
     fn gate(&mut self, name: &str, (spec, since): (&JobSpec, Time), users: &VolumeUsers) -> Gate {
@@ -174,6 +176,18 @@ impl Manager<'_> {
         }
         if let Some(home) = self.volumes.elsewhere(spec, self.gossip.me()) {
             return Gate::Refuse(format!("its volume {} is on {}", home.volume, home.host));
+        }
+        // A job that names its node is not bound to a home, but the name may now belong to an empty machine.
+        let host = &self.gossip.my_fixed().name;
+        if spec.volume_copies.contains_key(name)
+            && self
+                .volumes
+                .get(name)
+                .is_some_and(|it| it.host == *host && it.node.is_some_and(|it| it != self.ctx.me))
+        {
+            return Gate::Refuse(format!(
+                "its volume {name} was on an earlier node named {host}; restore a copy with `starling volume promote {name} {host}`, or use this node's data with `starling volume adopt {name} {host}`"
+            ));
         }
         if self
             .volumes

@@ -11,10 +11,13 @@ use starling_wire::jobs::JobMessage;
 use starling_wire::quorum::{HomeClaim, MAX_CLAIMS, QuorumMessage};
 use starling_wire::{NodeId, Time, VolumeHome};
 
+use super::panel::is_established;
+use super::votes::CREATION_TTL;
 use super::{Manager, POLL_INTERVAL};
 use crate::effect::{Effect, EventKind};
 use crate::host::{VolumeUser, VolumeUsers};
 use crate::members::DISCOVERY_TIME;
+use crate::versions::knows_v12;
 use crate::volumes::groups::Usage;
 use crate::volumes::quorum::{Confirmations, Voters};
 
@@ -24,21 +27,36 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of renewals in the time of a lease. The tasks are stopped after half of that time.
 const RENEWALS: u32 = 8;
-/// The executor cannot cancel a lease, so this extension stands for that.
+/// The extension that cancels a lease.
 const UNLIMITED: Duration = Duration::from_secs(50 * 365 * 24 * 3_600);
+
+/// The confirmations that the jobs of a volume ask for.
+#[derive(Clone, Copy, Default)]
+struct Rules {
+    /// `None` if they need no lease.
+    lost_after: Option<Duration>,
+    /// Whether the first task waits for a majority.
+    is_exclusive: bool,
+}
 
 impl Manager<'_> {
     /// Requests the confirmations that are due, and stops the tasks of volumes without a lease.
     pub(super) fn confirm_volumes(&mut self, users: &VolumeUsers) {
         let (volumes, starting) = self.volumes_to_confirm();
-        let mut before = std::mem::take(&mut self.volumes.quorum.confirmations);
         if volumes.is_empty() {
-            return;
+            return self.volumes.quorum.confirmations.clear();
         }
-        let voters = Voters::on(self.ctx.me, self.ctx.members, self.gossip);
-        let has_leases = !voters.is_pair() && self.gossip.sees_all();
+        self.maintain_panel();
+        let mut before = std::mem::take(&mut self.volumes.quorum.confirmations);
+        let panel = self.volumes.quorum.panel.clone();
+        let voters = Voters::on(self.ctx.me, panel.as_ref(), self.ctx.members, self.gossip);
         let mut requests: BTreeMap<NodeId, Vec<HomeClaim>> = BTreeMap::new();
-        for (name, lost_after) in volumes {
+        for (name, rules) in volumes {
+            let rules = if knows_v12(self.gossip.my_fixed()) {
+                rules
+            } else {
+                Rules::default()
+            };
             let home = self.volumes.get(&name).cloned();
             let home = home.unwrap_or_else(|| VolumeHome {
                 volume: name.clone(),
@@ -50,27 +68,36 @@ impl Manager<'_> {
                 began: self.now,
                 ..Confirmations::default()
             });
-            let lease = lost_after
-                .filter(|_| has_leases)
+            let lease = rules
+                .lost_after
+                .filter(|_| !voters.is_pair())
                 .map_or(Duration::ZERO, |it| it.max(self.ctx.config.lease));
             let usages = ByteBuf::from(self.volumes.local.encode_usages(&name));
             if (lease, &usages) != (state.lease, &state.usages) {
                 // Earlier grants may be shorter.
                 state.answers.retain(|_, _| lease <= state.lease);
-                state.informed.clear();
-                (state.lease, state.usages, state.changed, state.last_request) =
-                    (lease, usages, self.now, None);
+                (state.lease, state.usages) = (lease, usages);
+                state.announce(self.now);
             }
             let tasks = users.get(&name).map_or(&[][..], Vec::as_slice);
             let is_used = !tasks.is_empty() || starting.contains(&name);
+            let is_exclusive = rules.is_exclusive && home.node.is_none();
+            if is_exclusive {
+                state
+                    .answers
+                    .retain(|_, at| self.now.since(*at) < CREATION_TTL);
+                state.informed.clear();
+            }
             let was_fenced = state.is_fenced;
-            self.judge_lease(&name, &mut state, &voters, tasks);
+            self.judge_lease(&name, &mut state, &voters, rules, tasks);
             for node in self.members_to_ask(&name, &mut state, &voters, is_used) {
                 requests.entry(node).or_default().push(HomeClaim {
                     home: home.clone(),
+                    is_exclusive,
                     taken: self.volumes.newest_taken(&name),
                     lease_ms: u64::try_from(lease.as_millis()).unwrap_or(u64::MAX),
                     usages: (!state.informed.contains(&node)).then(|| state.usages.clone()),
+                    panel: panel.clone().filter(|_| !state.informed.contains(&node)),
                 });
             }
             let has_changed = state.is_fenced != was_fenced;
@@ -87,15 +114,14 @@ impl Manager<'_> {
         }
     }
 
-    /// The copied volumes of this node and those that it is about to create, with their `lost_after` if they need a
-    /// lease. Also returns the volumes that tasks wait for.
-    fn volumes_to_confirm(&mut self) -> (BTreeMap<String, Option<Duration>>, BTreeSet<String>) {
+    /// The copied volumes of this node and those that it is about to create. Also returns the volumes that tasks wait for.
+    fn volumes_to_confirm(&mut self) -> (BTreeMap<String, Rules>, BTreeSet<String>) {
         let (mut volumes, mut starting) = (BTreeMap::new(), BTreeSet::new());
         for (name, volume) in &self.volumes.local.all {
             if volume.record.term.is_some()
                 && (volume.record.is_leased || self.volumes.copies_of(name).next().is_some())
             {
-                volumes.insert(name.clone(), None);
+                volumes.insert(name.clone(), Rules::default());
             }
         }
         for (task, spec, _) in self.host.delayed_starts() {
@@ -119,12 +145,20 @@ impl Manager<'_> {
                     });
                 }
             }
-            let lease = Usage::of(&spec).1.lease();
-            volumes.extend(new.into_iter().map(|name| (name.to_owned(), lease)));
+            let usage = Usage::of(&spec).1;
+            let rules = Rules {
+                lost_after: usage.lease(),
+                is_exclusive: usage.is_exclusive(),
+            };
+            volumes.extend(new.into_iter().map(|name| (name.to_owned(), rules)));
             starting.extend(spec.kept_volumes().map(str::to_owned));
         }
         for group in self.volumes.groups() {
-            volumes.extend(group.volumes.into_iter().map(|name| (name, group.lease)));
+            let rules = Rules {
+                lost_after: group.lease,
+                is_exclusive: group.is_exclusive,
+            };
+            volumes.extend(group.volumes.into_iter().map(|name| (name, rules)));
         }
         (volumes, starting)
     }
@@ -135,6 +169,7 @@ impl Manager<'_> {
         name: &str,
         state: &mut Confirmations,
         voters: &Voters<'_>,
+        rules: Rules,
         tasks: &[VolumeUser],
     ) {
         let (now, lease) = (self.now, state.lease);
@@ -168,12 +203,22 @@ impl Manager<'_> {
             .iter()
             .all(|it| voters.is_implied(it) || state.answers.contains_key(&it.node));
 
-        let start = voters.lease_start(
-            &state.answers,
-            is_unborn || self.volumes.home(name).is_none(),
-            now,
-        );
-        let is_fresh = start.is_some_and(|at| now.since(at) < lease / 2);
+        let mut answers = state.answers.clone();
+        if let Some(panel) = &self.volumes.quorum.panel
+            && panel.voters.len() == voters.others.len()
+            && !is_established(panel, &state.informed)
+        {
+            answers.retain(|node, _| panel.voters.last() != Some(node));
+        }
+        let start = voters.lease_start(&answers, now);
+        let is_recent = |at: &Time| now.since(*at) < lease / 2;
+        if !state.is_fenced {
+            state.total = voters.total;
+        }
+        // A member that was removed since may have voted, so half of the rest do not prove that there was no failover.
+        let is_fresh = start.as_ref().is_some_and(is_recent)
+            && (voters.total >= state.total
+                || voters.is_majority(|it| answers.get(&it.node).is_some_and(is_recent)));
         state.unanswered.take_if(|at| start >= Some(*at));
         let mut is_leased = !lease.is_zero();
         // The policy of a restored volume is unknown until its next task.
@@ -192,8 +237,16 @@ impl Manager<'_> {
         };
         let has_failed =
             uptime >= DISCOVERY_TIME && state.unanswered.is_some_and(|at| now.since(at) >= timeout);
-        state.is_fenced = is_leased && !is_fresh && (has_failed || state.is_fenced);
-        state.may_start = state.is_synced && (is_fresh || !is_leased);
+        let is_new = is_unborn || self.volumes.home(name).is_none();
+        let lacks_majority = is_new
+            && rules.is_exclusive
+            && (self.volumes.quorum.creator(name, state.term, now).is_some()
+                || !voters.is_majority(|it| state.answers.contains_key(&it.node)));
+        state.is_fenced = (is_leased && !is_fresh && (has_failed || state.is_fenced))
+            || (lacks_majority
+                && uptime >= DISCOVERY_TIME
+                && now.since(state.began) >= START_TIMEOUT);
+        state.may_start = state.is_synced && (is_fresh || !is_leased) && !lacks_majority;
         if let Some(start) = start.filter(|_| is_leased && is_fresh) {
             // The margin covers clocks that run at different rates.
             self.enforce_lease(name, state, tasks, Some(start + (lease - lease / 32)));
@@ -202,7 +255,7 @@ impl Manager<'_> {
         }
     }
 
-    /// Has the executor kill processes at the lease's end, in case the daemon is paused or killed.
+    /// Has the executor kill the tasks at the lease's end, in case the daemon is paused or killed.
     fn enforce_lease(
         &mut self,
         name: &str,
@@ -213,9 +266,8 @@ impl Manager<'_> {
         if !self.volumes.local.is_home(name) {
             return;
         }
-        // An at-most-once task has a lease of its own, which this one must not extend.
-        let is_process = |it: &&VolumeUser| it.spec.container.is_none();
-        let is_enforced = until.is_some() && tasks.iter().all(|it| is_process(&it));
+        // The guard of containers ends with a daemon that itself runs in a container.
+        let is_enforced = until.is_some() && tasks.iter().all(|it| it.spec.container.is_none());
         let had_deadline = self.update(name, |volume| {
             volume.record.is_enforced = is_enforced;
             std::mem::replace(&mut volume.record.has_deadline, until.is_some())
@@ -232,9 +284,9 @@ impl Manager<'_> {
         }
         state.enforced =
             Some(until).filter(|_| !tasks.is_empty() && tasks.iter().all(|it| it.is_running));
+        // An at-most-once task has a lease of its own, which this one must not extend.
         for user in tasks
             .iter()
-            .filter(is_process)
             .filter(|it| it.spec.partition == Partition::Keep)
         {
             let (task, epoch) = (user.task, user.epoch);
@@ -249,6 +301,14 @@ impl Manager<'_> {
         voters: &Voters<'_>,
         is_used: bool,
     ) -> BTreeSet<NodeId> {
+        if self
+            .volumes
+            .quorum
+            .creator(name, state.term, self.now)
+            .is_some()
+        {
+            return BTreeSet::new();
+        }
         let holders = self
             .volumes
             .copies_of(name)
@@ -264,7 +324,7 @@ impl Manager<'_> {
         let renews = !state.lease.is_zero() && (is_used || state.is_fenced);
         let is_late = renews && (state.unanswered.is_some() || !state.may_start);
         let interval = match (renews, awaited.is_empty()) {
-            _ if is_late || !state.is_synced => POLL_INTERVAL,
+            _ if is_late || !state.may_start && is_used || !state.is_synced => POLL_INTERVAL,
             (true, true) => state.lease / RENEWALS,
             (true, false) => SYNC_TIMEOUT.min(state.lease / RENEWALS),
             (false, _) => SYNC_TIMEOUT,

@@ -52,7 +52,7 @@ impl Manager<'_> {
                     state.map_or_else(|| gossip.sees_all(), |state| !state.is_live())
                 });
                 if let Some(gone) = gone {
-                    let voters = Voters::on(gone, self.ctx.members, gossip);
+                    let voters = Voters::on(gone, None, self.ctx.members, gossip);
                     if voters.live() < voters.majority() {
                         is_due = false;
                         continue;

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_gossip::Member;
 use starling_wire::jobs::JobMessage;
-use starling_wire::quorum::{HomeClaim, MAX_CLAIMS, MAX_USAGE_BYTES, QuorumMessage};
+use starling_wire::quorum::{
+    HomeClaim, MAX_CLAIMS, MAX_USAGE_BYTES, PANEL_SIZE, Panel, QuorumMessage,
+};
 use starling_wire::{NodeId, Time, VolumeHome};
 
 use super::Manager;
@@ -18,6 +21,11 @@ const VOTE_TTL: Duration = Duration::from_secs(2);
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 /// Time after which a poll ends unless the job's owner repeats its request.
 const POLL_TTL: Duration = Duration::from_secs(5);
+
+/// How long the confirmation of a creation counts. The member admits another creator a little later.
+pub(super) const CREATION_TTL: Duration = Duration::from_secs(3);
+/// Maximum number of concurrent creations.
+const MAX_CREATORS: usize = 1_024;
 
 impl Manager<'_> {
     pub(crate) fn quorum_message(&mut self, from: NodeId, message: QuorumMessage) {
@@ -33,18 +41,39 @@ impl Manager<'_> {
             QuorumMessage::Confirmed(sent, volumes) => self.on_confirmed(from, sent, &volumes),
             QuorumMessage::Poll(sent, home) => {
                 if self.vote(from, &home) {
-                    self.ctx.send(from, QuorumMessage::Vote(sent, home).into());
+                    let grant = self.volumes.quorum.grants.get(&home.volume);
+                    let panel = grant
+                        .and_then(|it| it.panel.clone())
+                        .filter(|it| Some(it.home) == home.node);
+                    let vote = match panel {
+                        Some(panel) => QuorumMessage::PanelVote(sent, home, panel),
+                        None => QuorumMessage::Vote(sent, home),
+                    };
+                    self.ctx.send(from, vote.into());
                 }
             }
-            QuorumMessage::Vote(sent, home) => {
-                if let Some(poll) = self.volumes.quorum.polls.get_mut(&home.volume)
-                    && poll.home == home
-                    && sent <= self.now
-                {
-                    poll.votes.insert(from, sent);
-                    self.volumes.next = Some(self.now);
-                }
+            QuorumMessage::Vote(sent, home) => self.on_vote(from, sent, &home, None),
+            QuorumMessage::PanelVote(sent, home, panel) => {
+                self.on_vote(from, sent, &home, Some(panel))
             }
+        }
+    }
+
+    fn on_vote(&mut self, from: NodeId, sent: Time, home: &VolumeHome, panel: Option<Panel>) {
+        if let Some(poll) = self.volumes.quorum.polls.get_mut(&home.volume)
+            && poll.home == *home
+            && sent <= self.now
+        {
+            poll.votes.insert(from, sent);
+            if let Some(panel) = panel.filter(|it| it.voters.len() <= PANEL_SIZE)
+                && poll
+                    .panel
+                    .as_ref()
+                    .is_none_or(|it| it.chosen < panel.chosen)
+            {
+                (poll.panel, poll.next_request) = (Some(panel), self.now);
+            }
+            self.volumes.next = Some(self.now);
         }
     }
 
@@ -67,7 +96,8 @@ impl Manager<'_> {
             volume, term, node, ..
         } = claim.home;
         if node.is_none() {
-            return Some((volume, term));
+            return (!claim.is_exclusive || self.admit_creator(from, &volume, term))
+                .then_some((volume, term));
         }
         self.volumes
             .get(&volume)
@@ -89,7 +119,11 @@ impl Manager<'_> {
         let usages = claim
             .usages
             .filter(|it| it.len() <= MAX_USAGE_BYTES && *it != grant.usages);
-        if usages.is_some() || grant.lease_ms != claim.lease_ms {
+        let panel = claim.panel.filter(|it| {
+            it.home == from && it.voters.len() <= PANEL_SIZE && grant.panel.as_ref() != Some(it)
+        });
+        if usages.is_some() || panel.is_some() || grant.lease_ms != claim.lease_ms {
+            grant.panel = panel.or_else(|| grant.panel.take());
             grant.usages = usages.unwrap_or_else(|| grant.usages.clone());
             grant.lease_ms = claim.lease_ms;
             self.ctx
@@ -99,6 +133,26 @@ impl Manager<'_> {
         }
         grant.given = Some(self.now);
         Some((volume, term))
+    }
+
+    /// Lets one node at a time create a volume. Of two that wait for each other, the one with the greater ID proceeds.
+    fn admit_creator(&mut self, from: NodeId, volume: &str, term: u32) -> bool {
+        let (me, now, quorum) = (self.ctx.me, self.now, &mut self.volumes.quorum);
+        quorum.creators.retain(|_, it| now < it.1);
+        // A node that has just joined does not know the members that it cannot reach.
+        let voters = Voters::on(me, None, self.ctx.members, self.gossip);
+        let agrees = voters.is_majority(|it| it.state.is_live())
+            && (from > me || !quorum.confirmations.contains_key(volume))
+            && quorum
+                .creator(volume, term, now)
+                .map_or(quorum.creators.len() < MAX_CREATORS, |it| it == from);
+        if agrees {
+            quorum.creators.insert(
+                (volume.to_owned(), term),
+                (from, now + CREATION_TTL + CREATION_TTL / 3),
+            );
+        }
+        agrees
     }
 
     fn vote(&mut self, from: NodeId, home: &VolumeHome) -> bool {
@@ -115,7 +169,12 @@ impl Manager<'_> {
             now.since(it.given.unwrap_or(started)) < Duration::from_millis(it.lease_ms)
         }) || (self.ctx.members.saw_shutdown(&node)
             && grant.is_none_or(|it| it.lease_ms > 0));
-        let agrees = is_gone && !is_bound && self.volumes.get(&home.volume).is_some();
+        // The candidate may know fewer members, if it has joined during a partition.
+        let voters = Voters::on(node, None, self.ctx.members, self.gossip);
+        let agrees = is_gone
+            && (voters.need_panel() || voters.live() >= voters.majority())
+            && !is_bound
+            && self.volumes.get(&home.volume).is_some();
         if agrees {
             self.volumes
                 .quorum
@@ -130,7 +189,7 @@ impl Manager<'_> {
         let (Some(node), now) = (home.node, self.now) else {
             return false;
         };
-        let voters = Voters::on(node, self.ctx.members, self.gossip);
+
         let polls = &mut self.volumes.quorum.polls;
         let poll = polls
             .remove(&home.volume)
@@ -138,10 +197,24 @@ impl Manager<'_> {
         let mut poll = poll.unwrap_or_else(|| Poll {
             home: home.clone(),
             votes: BTreeMap::new(),
+            panel: None,
             next_request: now,
             expires: now + POLL_TTL,
         });
-        if voters.have_voted(&poll.votes, since.max(now - VOTE_TTL)) {
+        let mut voters = Voters::on(node, poll.panel.as_ref(), self.ctx.members, self.gossip);
+        let is_holder = |it: &Member<'_>| self.volumes.has_copy(&home.volume, it.node);
+        let has_voted =
+            |it: &Member<'_>| voters.is_implied(it) || poll.votes.contains_key(&it.node);
+        if poll.panel.is_none()
+            && voters.need_panel()
+            && !voters
+                .others
+                .iter()
+                .any(|it| is_holder(it) && has_voted(it))
+        {
+            // Every holder knows whether the home has a panel.
+            voters.others.retain(is_holder);
+        } else if voters.have_voted(&poll.votes, since.max(now - VOTE_TTL)) {
             return true;
         }
         if poll.next_request <= now {

@@ -281,6 +281,7 @@ impl World {
             Some(runs) if runs.epoch == epoch && runs.ended.is_none() => {
                 // A repeated request does not extend the grace period.
                 let ends = runs.grace.map_or(soon, |grace| runs.ends.min(now + grace));
+                let is_move = matches!(outcome, Outcome::Moved(_));
                 runs.ends = ends;
                 runs.outcome = outcome;
                 // A stopping task does no more work.
@@ -288,7 +289,10 @@ impl World {
                 runs.rate = 0.0;
                 let (size, load) = (runs.size, runs.load);
                 self.push(ends, at, Action::TaskEnds(task, epoch));
-                self.audit_stop(at, task, size);
+                // The cause of a move is the slowdown limit, not a new size.
+                if !is_move {
+                    self.audit_stop(at, task, size);
+                }
                 load.into_iter().for_each(|index| self.run_load(index));
             }
             _ => {
@@ -310,7 +314,11 @@ impl World {
             && runs.epoch == epoch
             && runs.ended.is_none()
         {
-            runs.lease = runs.lease.max(Some(until));
+            // As in the runner, a lease of more than a year counts as cancelled.
+            runs.lease = runs
+                .lease
+                .filter(|it| it.since(until) < Duration::from_hours(365 * 24))
+                .max(Some(until));
             self.push(ends.max(self.now), at, Action::LeaseEnds(task, epoch));
         }
     }

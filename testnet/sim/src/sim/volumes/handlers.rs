@@ -28,6 +28,11 @@ impl Machine {
         }
     }
 
+    pub(crate) const fn has_volume_leases(&self) -> bool {
+        // Zero stands for the current version.
+        !matches!(self.fixed.protocol, 1..12)
+    }
+
     /// Removes all tasks, as in a machine crash.
     pub(in crate::sim) fn lose_tasks(&mut self, now: Time) {
         self.write_volumes(now);
@@ -45,9 +50,22 @@ impl World {
                 self.verdicts.count("volume-data", None);
             }
             let had_data = |machine: &Machine| machine.volumes.written.contains_key(name);
+            // Older versions, and jobs with `partition=keep`, create a volume without a majority.
+            let here = self.machines.at(at);
+            let is_rival = |it: &Machine| {
+                it.node != here.node
+                    && (spec.writes_in_minority()
+                        || !it.has_volume_leases()
+                        || !here.has_volume_leases())
+            };
+            let is_unaware = || {
+                here.copies_of(name).next().is_none()
+                    && self.machines.iter().filter(|it| had_data(it)).all(is_rival)
+            };
             if spec.volume_copies.contains_key(name)
                 && found.is_none()
                 && self.machines.iter().any(had_data)
+                && !is_unaware()
             {
                 self.violated(at, format!("a task started with an empty volume {name}"));
             }
