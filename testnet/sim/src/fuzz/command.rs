@@ -12,7 +12,7 @@ use std::{fs, io};
 use clap::Parser;
 use serde::Serialize;
 
-use super::mixed::{self, Plan, Report, Strictness};
+use super::mixed::{self, Plan, Report};
 use super::{FaultProfile, Seen, play};
 use crate::cli::{FAILED, interrupted, seed_range, threads, trace_to, wrong};
 use crate::progress::Progress;
@@ -41,9 +41,9 @@ pub struct Args {
     /// Print failing plans without shrinking them.
     #[arg(long)]
     no_shrink: bool,
-    /// Also fail on the open faults that the `mixed` profile lists.
-    #[arg(long)]
-    strict: bool,
+    /// Skip the `mixed` seeds whose plans lack one of these steps or options, such as `lost-after,partition`.
+    #[arg(long, value_name = "F,..", value_delimiter = ',', value_parser = mixed::feature_names(), hide_possible_values = true)]
+    using: Vec<String>,
     /// Write all events to this file. Requires a single seed and a single fault profile.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
@@ -74,6 +74,10 @@ impl Source {
         }
     }
 
+    fn skips(&self, seed: u64, args: &Args) -> bool {
+        matches!(self, Self::Mixed) && !args.using.iter().all(|it| Plan::generate(seed).uses(it))
+    }
+
     fn play(
         &self,
         seed: u64,
@@ -86,18 +90,14 @@ impl Source {
             Self::Mixed => Plan::generate(seed),
             Self::Plan(plan) => plan.clone(),
         };
-        let strictness = if args.strict {
-            Strictness::Strict
-        } else {
-            Strictness::Deferring
-        };
-        let failure = match plan.play(strictness, trace) {
+
+        let failure = match plan.play(trace) {
             Ok((seen, report)) => return Ok((seen, Some(report))),
             Err(failure) => failure,
         };
         // A trace belongs to the plan as it was given.
         let is_final = || args.no_shrink || args.trace.is_some() || stop.load(Ordering::Relaxed);
-        let (plan, failure) = plan.shrink(failure, strictness, &is_final);
+        let (plan, failure) = plan.shrink(failure, &Plan::check, &is_final);
         Err(format!(
             "mixed, seed {seed}: {failure}\n# Save these lines, and play them with --plan FILE.\n{plan}"
         ))
@@ -294,6 +294,10 @@ fn campaign(
                         let full = line.lock().is_ok_and(|line| full(&line));
                         if !(first..=last).contains(&seed) || full || stop.load(Ordering::Relaxed) {
                             return;
+                        }
+                        if weather.skips(seed, args) {
+                            progress.done();
+                            continue;
                         }
                         let trace = trace.lock().ok().and_then(|mut trace| trace.take());
                         let played = weather.play(seed, args, trace, stop);

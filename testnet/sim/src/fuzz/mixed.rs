@@ -3,7 +3,7 @@
 
 mod client;
 mod cluster;
-mod deferred;
+
 mod ending;
 mod faults;
 mod features;
@@ -19,9 +19,10 @@ mod run;
 mod safety;
 mod shrink;
 
+pub(super) use features::feature_names;
 pub use plan::{Plan, PlanError};
 pub(super) use report::Report;
-pub use run::{Failure, Strictness};
+pub use run::Failure;
 
 /// The name of this fuzzer among the fault profiles.
 pub(super) const NAME: &str = "mixed";

@@ -2,12 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use starling_sim::fuzz::mixed::{Plan, Strictness};
+use starling_sim::fuzz::mixed::{Failure, Plan};
 
-fn plans(dir: &str) -> Vec<(PathBuf, Plan)> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/engine")
-        .join(dir);
+fn plans() -> Vec<(PathBuf, Plan)> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/engine/plans");
     let files = dir.read_dir().unwrap().map(|entry| entry.unwrap().path());
     let read = |path: PathBuf| {
         (
@@ -15,7 +13,7 @@ fn plans(dir: &str) -> Vec<(PathBuf, Plan)> {
             std::fs::read_to_string(path).unwrap().parse().unwrap(),
         )
     };
-    let plans: Vec<_> = files.filter(|path| path.is_file()).map(read).collect();
+    let plans: Vec<_> = files.map(read).collect();
     assert!(!plans.is_empty());
     plans
 }
@@ -32,30 +30,17 @@ fn timings(plan: &Plan) -> impl Iterator<Item = Plan> {
 #[test]
 fn the_plans_of_fixed_faults_pass() {
     let mut failures = Vec::new();
-    for (path, plan) in plans("plans") {
-        let failure = timings(&plan)
-            .find_map(|plan| Some((plan.seed, plan.check(Strictness::Strict).err()?)));
+    for (path, plan) in plans() {
+        let failure = timings(&plan).find_map(|plan| Some((plan.seed, plan.check().err()?)));
         failures.extend(failure.map(|(seed, it)| format!("{}, seed {seed}: {it}", path.display())));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// Each file is named after the oracle that rejects it. Move it up when its fault is fixed.
-#[test]
-fn open_faults_are_detected_and_deferred() {
-    for (path, plan) in plans("plans/open") {
-        let found =
-            timings(&plan).find_map(|plan| Some((plan.check(Strictness::Strict).err()?, plan)));
-        let (failure, plan) = found.unwrap_or_else(|| panic!("{} passes", path.display()));
-        assert_eq!(path.file_stem().unwrap(), failure.oracle);
-        plan.check(Strictness::Deferring).unwrap();
-    }
-}
-
 #[test]
 fn all_features_work_together() {
     for seed in crate::seeds::seeds(40) {
-        if let Err(failure) = Plan::generate(seed).check(Strictness::Deferring) {
+        if let Err(failure) = Plan::generate(seed).check() {
             panic!("mixed, seed {seed}: {failure}");
         }
     }
@@ -93,7 +78,14 @@ fn shrinking_removes_what_a_failure_does_not_need() {
         needed.replace("cpu=100", "cpu=100 spread")
     );
     let plan: Plan = text.parse().unwrap();
-    let failure = plan.check(Strictness::Strict).unwrap_err();
-    let (plan, _) = plan.shrink(failure, Strictness::Strict, &|| false);
+    let check = |plan: &Plan| {
+        let text = plan.to_string();
+        match needed.lines().all(|it| text.contains(it)) && text.matches("wait").count() == 2 {
+            true => Err(Failure::new("planted", String::new())),
+            false => Ok(()),
+        }
+    };
+    let failure = check(&plan).unwrap_err();
+    let (plan, _) = plan.shrink(failure, &check, &|| false);
     assert_eq!(plan.to_string(), format!("seed 0\nnodes 2\n{needed}"));
 }

@@ -32,6 +32,7 @@ impl Run<'_> {
         self.join_removed();
         self.settle(|run| vec![("views", run.views())])?;
         self.remove_destroyed();
+        self.forget_unwritten();
         for step in self.plan.steps.iter().filter(|step| step.verb == "quota") {
             for node in &self.cluster.nodes[..self.plan.nodes] {
                 self.world.command(
@@ -78,7 +79,7 @@ impl Run<'_> {
         })
     }
 
-    /// A volume's lease and failover wait for the user if half of the members are gone for good, or if a voter was shut down
+    /// A volume's creation, lease and failover wait for the user if half of the members are gone for good, or if a voter was shut down
     /// while the home failed.
     fn remove_destroyed(&mut self) {
         // An unused spare is in the membership log too.
@@ -89,7 +90,7 @@ impl Run<'_> {
             .filter(|it| it.engine.is_none())
             .map(|it| it.node)
             .collect();
-        let is_needed = self.plan.uses("lost-after")
+        let is_needed = (self.plan.uses("lost-after") || self.plan.uses("copies"))
             && (gone.len() >= self.world.live().count() || self.plan.uses("leave"));
         let has_unused_spare = gone.len() > self.destroyed.len();
         if let Some(entry) = self.entry_from(0).filter(|_| is_needed || has_unused_spare) {
@@ -102,6 +103,26 @@ impl Run<'_> {
                     },
                 );
             }
+        }
+    }
+
+    /// Only the user can know that a home lost its disk before the first write.
+    fn forget_unwritten(&mut self) {
+        let homes = self.engines().flat_map(Engine::volumes);
+        let lost = homes.filter(|it| {
+            it.node.is_some_and(|it| self.erased.contains(&it))
+                && !self.was_written(&it.volume)
+                && !self
+                    .world
+                    .processes()
+                    .any(|task| task.2.spec.volumes.contains(&it.volume))
+        });
+        let names: BTreeSet<_> = lost.map(|it| it.volume.clone()).collect();
+        let entry = self
+            .entry_from(0)
+            .or_else(|| self.world.live().next().map(|it| it.node));
+        for (entry, name) in names.into_iter().filter_map(|it| Some((entry?, it))) {
+            self.world.command(entry, Command::ForgetVolume(name));
         }
     }
 

@@ -89,6 +89,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(PLAIN, 15, "volume"),
     row(SERVICE, 15, "copies=1..2"),
     row(SERVICE, 45, "lost-after=5..15 holders=1..2"),
+    row(SERVICE, 10, "keep"),
     row(SERVICE, 15, "each-node"),
     row(SERVICE, 40, "ready=1..4000"),
     row(UPDATED, 20, "stop-first"),
@@ -134,6 +135,10 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Fault, 15, "reinstall N"),
     row(Kind::Fault, 15, "restore N"),
 ];
+
+pub(in crate::fuzz) fn feature_names() -> Vec<&'static str> {
+    FEATURES.iter().map(Feature::name).collect()
+}
 
 /// The templates of the steps that are no features.
 pub(super) const OTHER_STEPS: [&str; 4] = ["wait ms=0..86400000", "heal", "boot", "backup"];

@@ -157,19 +157,16 @@ impl Run<'_> {
         if self.world.live().filter(is_home).any(is_full) {
             return Some("the volume's machine has no capacity");
         }
-        // A claim makes its host the home, and no other node knows whether the process has started.
+        // A claim of a volume without copies makes its host the home, and no other node knows whether the process has started.
         let starts = self
             .world
             .starts
             .iter()
             .filter(|(task, _)| job.ids.iter().any(|(id, _)| *id == task.job));
         let mut hosts = starts.flat_map(|(_, all)| all).map(|(_, node)| node);
-        if hosts.any(|node| self.destroyed.contains(node))
-            && self
-                .world
-                .machines
-                .iter()
-                .all(|it| !it.volumes.written.contains_key(volume))
+        if (spec.volume_copies.is_empty() || spec.writes_in_minority() || self.plan.uses("old"))
+            && hosts.any(|node| self.destroyed.contains(node))
+            && !self.was_written(volume)
         {
             return Some("the volume's home was destroyed before its first task ran");
         }
@@ -190,6 +187,13 @@ impl Run<'_> {
             && spec.binding_volumes().next().is_some();
         let survives = is_copied && fails_over && self.erased.len() == 1;
         (!survives).then_some("the volume's data was destroyed")
+    }
+
+    pub(super) fn was_written(&self, volume: &str) -> bool {
+        self.world
+            .machines
+            .iter()
+            .any(|it| it.volumes.written.contains_key(volume))
     }
 
     /// Whether as many disks were lost as had stored the job at its acknowledgement.

@@ -215,6 +215,7 @@ fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
                 .map(|name| (name.clone(), policy.clone()))
                 .collect();
         }
+        "keep" => spec.set_writes_in_minority(!spec.volume_copies.is_empty()),
         "each-node" => (spec.sharing.each_node, spec.count) = (true, 1),
         "ready" => spec.ready = Some(readiness(Some(number))),
         "max-unavailable" => spec.sharing.max_unavailable = Some(number),

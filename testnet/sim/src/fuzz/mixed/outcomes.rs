@@ -165,7 +165,10 @@ impl Run<'_> {
             // The count of a failed update is rolled back with it.
             counts.extend(&job.counts);
         }
-        counts.extend(runs.contains(&0).then_some(0));
+        // Without a declaration, a failed update returns to its predecessor, also if that was stopped meanwhile.
+        let is_stopped =
+            !self.is_declared(job) && self.is_rolled_back(job) && job.commands.contains("stop");
+        counts.extend((is_stopped || runs.contains(&0)).then_some(0));
         match self.compare_count(job, &counts) {
             Verdict::Violated(_) if self.awaits_dependency(job) => {
                 Verdict::Excused("its update waits for a dependency")

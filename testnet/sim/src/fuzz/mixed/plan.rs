@@ -152,7 +152,7 @@ impl Step {
 
 impl Plan {
     /// Whether a step has this verb or option.
-    pub(super) fn uses(&self, name: &str) -> bool {
+    pub(in crate::fuzz) fn uses(&self, name: &str) -> bool {
         self.steps
             .iter()
             .any(|step| step.verb == name || step.has(name))

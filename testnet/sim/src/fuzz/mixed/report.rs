@@ -17,8 +17,6 @@ pub(in crate::fuzz) struct Report {
     #[serde(rename = "missing_pairs", serialize_with = "serialize_missing")]
     together: BTreeMap<usize, Set>,
     pub(super) oracles: Verdicts,
-    /// Number of runs that ended at each open fault.
-    pub(super) deferred: BTreeMap<&'static str, u64>,
 }
 
 fn legal_pairs() -> impl Iterator<Item = (usize, usize)> {
@@ -52,9 +50,7 @@ impl Report {
         for (bit, set) in &other.together {
             *self.together.entry(*bit).or_default() |= set;
         }
-        for (fault, runs) in &other.deferred {
-            *self.deferred.entry(fault).or_default() += runs;
-        }
+
         self.oracles.add(&other.oracles);
     }
 }
@@ -82,8 +78,6 @@ impl fmt::Display for Report {
                 writeln!(f, "{count:>35}  {reason}")?;
             }
         }
-        self.deferred.iter().try_for_each(|(fault, runs)| {
-            writeln!(f, "{runs} runs ended at an open fault: {fault}")
-        })
+        Ok(())
     }
 }

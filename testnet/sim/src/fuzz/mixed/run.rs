@@ -12,7 +12,7 @@ use super::cluster::Cluster;
 use super::features::{Kind, Set};
 use super::plan::{Plan, Step};
 use super::safety::History;
-use super::{Report, deferred, job};
+use super::{Report, job};
 use crate::fuzz::run::SECOND;
 use crate::fuzz::{Seen, catch_panic};
 use crate::sim::{Backup, Sink, World};
@@ -23,21 +23,19 @@ const ACTIVE_TIME: Duration = Duration::from_secs(30);
 const EVENT_RATE: u64 = 300;
 const EVENT_BURST: u64 = 10_000;
 
-/// Whether the listed open faults fail a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Strictness {
-    /// They end the run, and are counted.
-    Deferring,
-    /// They fail it.
-    Strict,
-}
-
 /// A violation that an oracle has found.
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// The oracle's name.
     pub oracle: &'static str,
     pub(super) detail: String,
+}
+
+impl Failure {
+    /// A violation of `oracle`.
+    pub const fn new(oracle: &'static str, detail: String) -> Self {
+        Self { oracle, detail }
+    }
 }
 
 impl fmt::Display for Failure {
@@ -83,19 +81,12 @@ pub(super) struct Run<'a> {
 
 impl Plan {
     /// Plays the plan, and returns the first violation.
-    pub fn check(&self, strictness: Strictness) -> Result<(), Failure> {
-        self.play(strictness, None).map(drop)
+    pub fn check(&self) -> Result<(), Failure> {
+        self.play(None).map(drop)
     }
 
-    pub(in crate::fuzz) fn play(
-        &self,
-        strictness: Strictness,
-        trace: Option<Sink>,
-    ) -> Result<(Seen, Report), Failure> {
-        let panicked = |detail| Failure {
-            oracle: "invariant",
-            detail,
-        };
+    pub(in crate::fuzz) fn play(&self, trace: Option<Sink>) -> Result<(Seen, Report), Failure> {
+        let panicked = |detail| Failure::new("invariant", detail);
         let (world, cluster) = catch_panic(|| self.build(trace)).map_err(panicked)?;
         let mut run = Run {
             plan: self,
@@ -115,9 +106,7 @@ impl Plan {
         };
         if let Err(mut failure) = catch_panic(|| run.play()).map_err(panicked).flatten() {
             failure.detail = run.world.with_names(&failure.detail);
-            let open =
-                deferred::find(self, &failure).filter(|_| strictness == Strictness::Deferring);
-            run.report.deferred.insert(open.ok_or(failure)?, 1);
+            return Err(failure);
         }
         let starts = run.world.starts.values();
         let seen = Seen {

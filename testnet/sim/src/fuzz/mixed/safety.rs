@@ -40,6 +40,10 @@ pub(super) struct History {
     minorities: BTreeMap<NodeId, Time>,
     /// When each node last had no other running machine to ask.
     alone: BTreeMap<NodeId, Time>,
+    /// The nodes whose daemons last knew fewer than three members, or a running one as removed.
+    overruled: BTreeSet<NodeId>,
+    /// The times of the writes to each volume before the first fault.
+    writes: BTreeMap<String, BTreeSet<Time>>,
     /// Restored volumes of which another machine had a newer copy, with the time of their last write.
     outdated: BTreeMap<(NodeId, String), Time>,
 }
@@ -116,6 +120,18 @@ impl Run<'_> {
                 history.announced.entry(job).or_default().push(*node);
             }
         }
+        for (.., runs) in world
+            .processes()
+            .filter(|it| self.first_fault.is_none() && !it.2.is_fetching(world.now()))
+        {
+            for name in runs.spec.volume_copies.keys() {
+                history
+                    .writes
+                    .entry(name.clone())
+                    .or_default()
+                    .insert(world.now());
+            }
+        }
         let records = world
             .live()
             .flat_map(|it| &it.engine)
@@ -135,6 +151,17 @@ impl Run<'_> {
             }
         }
         for node in &self.cluster.nodes[..self.plan.nodes] {
+            if let Some(engine) = world.engine(*node) {
+                let (removed, members): (Vec<NodeId>, Vec<_>) = self
+                    .cluster
+                    .nodes
+                    .iter()
+                    .partition(|it| engine.gossip().is_removed(it));
+                match members.len() < 3 || removed.iter().any(|it| world.engine(*it).is_some()) {
+                    true => history.overruled.insert(*node),
+                    false => history.overruled.remove(node),
+                };
+            }
             // A node behind NAT cannot be asked until it has dialled.
             let is_hidden = |other: NodeId| {
                 let slot = self.cluster.nodes.iter().position(|it| *it == other);
@@ -244,9 +271,14 @@ impl Run<'_> {
             *machine.volumes.found.get(name)?,
             *machine.volumes.expected.get(name)?,
         );
-        let due = self
-            .first_fault
-            .map_or(expected, |at| expected.min(at - COPY_TIME));
+        let due = self.first_fault.map_or(expected, |at| {
+            let earlier = self
+                .history
+                .writes
+                .get(name)
+                .and_then(|all| all.range(..=at - COPY_TIME).next_back());
+            expected.min(earlier.copied().unwrap_or_default())
+        });
         Some(match found >= due {
             true => Verdict::Holds,
             false if self.plan.uses("restore") => {
@@ -276,19 +308,12 @@ impl Run<'_> {
                 && !it.is_fetching(now)
                 && it.spec.volumes.iter().any(|it| it == name)
         });
-        let is_overruled = |it: &Machine| {
-            it.engine.as_ref().is_some_and(|engine| {
-                let (removed, members): (Vec<NodeId>, Vec<_>) = self
-                    .cluster
-                    .nodes
-                    .iter()
-                    .partition(|node| engine.gossip().is_removed(node));
-                members.len() < 3
-                    || removed
-                        .iter()
-                        .any(|node| self.world.engine(*node).is_some())
-            })
-        };
+        if other.is_some() && !self.world.machines.iter().all(Machine::has_volume_leases) {
+            return Some(Verdict::Excused(
+                "a member runs a version without leases, of which `apply` warns",
+            ));
+        }
+        let is_overruled = |it: &Machine| self.history.overruled.contains(&it.node);
         if other.is_some_and(|it| is_overruled(machine) || is_overruled(it.0)) {
             return Some(Verdict::Excused(
                 "the user has removed a running member, or all but two",
@@ -306,6 +331,9 @@ impl Run<'_> {
         let is_failover = event.kind == EventKind::VolumeMoved && event.detail.contains("is lost");
         is_failover.then(|| match self.history.minorities.get(&node) {
             None => Verdict::Holds,
+            Some(_) if !self.world.machines[&node].has_volume_leases() => {
+                Verdict::Excused("the node runs a version without votes")
+            }
             Some(since) if self.world.now().since(*since) < DETECTION_TIME => {
                 Verdict::Excused("the partition has just begun")
             }

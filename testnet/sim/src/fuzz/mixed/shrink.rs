@@ -1,6 +1,6 @@
 //! Reduces a failing plan to the steps and options that the failure needs.
 
-use super::{Failure, Plan, Strictness};
+use super::{Failure, Plan};
 
 /// Maximum number of runs for one plan.
 const MAX_RUNS: u32 = 400;
@@ -8,23 +8,23 @@ const MAX_RUNS: u32 = 400;
 struct Shrinker<'a> {
     plan: Plan,
     failure: Failure,
-    strictness: Strictness,
+    check: &'a dyn Fn(&Plan) -> Result<(), Failure>,
     runs: u32,
     is_interrupted: &'a dyn Fn() -> bool,
 }
 
 impl Plan {
-    /// A shorter plan that the same oracle rejects, and its failure.
+    /// A shorter plan that `check` rejects with the same oracle, and its failure.
     pub fn shrink(
         self,
         failure: Failure,
-        strictness: Strictness,
+        check: &dyn Fn(&Self) -> Result<(), Failure>,
         is_interrupted: &dyn Fn() -> bool,
     ) -> (Self, Failure) {
         let mut shrinker = Shrinker {
             plan: self,
             failure,
-            strictness,
+            check,
             runs: 0,
             is_interrupted,
         };
@@ -55,8 +55,7 @@ impl Shrinker<'_> {
             return;
         }
         self.runs += 1;
-        if let Some(failure) = plan
-            .check(self.strictness)
+        if let Some(failure) = (self.check)(&plan)
             .err()
             .filter(|it| it.oracle == self.failure.oracle)
         {
