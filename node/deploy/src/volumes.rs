@@ -37,7 +37,7 @@ impl Deployer<'_> {
         }
         let total = nodes.items.len();
         if total > 2 && live.saturating_sub(1) <= total / 2 {
-            self.warn(&format!("`lost_after` promotes a copy only if most members agree, and only {live} of {total} are up; remove those that will not return with `starling nodes rm`"));
+            self.warn(&format!("`lost_after` promotes a copy only if most members agree, and only {live} of {total} are up, too few for another failure; remove those that will not return with `starling nodes rm`"));
         } else if total == 2 {
             self.warn(
                 "with two nodes, `lost_after` also promotes the copy when only the link fails, and the writes on the old \

@@ -33,6 +33,10 @@ const REFUSAL_BACKOFF: Duration = Duration::from_secs(2);
 /// Maximum number of characters of that reason.
 const MAX_REFUSAL: usize = 1_024;
 
+/// The object of a new volume's wait, with the remedies.
+pub(crate) const NO_MAJORITY: &str =
+    "a majority of the members; start them, run `starling nodes rm`, or add `partition=keep`";
+
 /// The table of homes, and the local state of volumes.
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
@@ -219,10 +223,18 @@ impl Volumes {
         }
         let local = self.local.all.get(volume);
         if self.quorum.is_fenced(volume) && local.is_none_or(|it| it.fault().is_none()) {
-            return Some(match self.get(volume).filter(|it| it.node.is_some() && local.is_none_or(|it| !it.record.is_unborn)) {
-Some(home) => format!("its node is in a minority, and the other members may promote a copy; if they are switched off, run `starling volume adopt {volume} {}`", home.host),
-None => "its node reaches no majority, and the other members may have created it; start them, remove lost ones with `starling nodes rm`, or add `partition=keep` to the volume".to_owned(),
-});
+            return Some(
+                match self
+                    .get(volume)
+                    .filter(|it| it.node.is_some() && local.is_none_or(|it| !it.record.is_unborn))
+                {
+                    Some(home) => format!(
+                        "its node is in a minority, and the other members may promote a copy; if they are switched off, run `starling volume adopt {volume} {}`",
+                        home.host
+                    ),
+                    None => format!("it needs {NO_MAJORITY}"),
+                },
+            );
         }
         let local = local?;
         let Some(fault) = local.fault() else {

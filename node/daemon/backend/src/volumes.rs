@@ -153,10 +153,10 @@ impl Cluster {
                 return had_leftovers.then_some(()).ok_or(unknown);
             }
         };
+        self.protect_idle_users(name, force).await?;
         self.local
             .protect_copies(name, force, "deleting it")
             .await?;
-        self.protect_idle_users(name, force).await?;
         let node = &home.node;
         if node.id == self.me.id {
             self.local.remove_volume(home.name).await?;

@@ -77,9 +77,24 @@ pub(crate) fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> 
     let limit = Duration::from_millis(job.spec.replace_after_ms);
     let rest = match job.spec.binding_volumes().find(is_there) {
         Some(volume) => {
+            let is_live = |node| engine.gossip().state(node).is_some_and(|it| it.is_live());
+            let mut copies = engine
+                .volumes()
+                .filter(|it| it.volume == volume)
+                .flat_map(|home| {
+                    engine
+                        .volume_copies()
+                        .filter(|it| it.volume == home.volume && it.is_of(home))
+                });
+            let note = match job.spec.volume_copies.contains_key(volume)
+                && !copies.any(|it| is_live(&it.node))
+            {
+                true => "; no reachable node has an intact copy",
+                false => "",
+            };
             let downtime = span(downtime);
             return Some(format!(
-                "{name}, which has its volume {volume} and has been unreachable for {downtime}"
+                "{name}, which has its volume {volume} and has been unreachable for {downtime}{note}"
             ));
         }
         None if limit > downtime => format!("the task will be rescheduled after {}", span(limit)),

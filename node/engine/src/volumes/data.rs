@@ -48,7 +48,7 @@ pub(crate) struct Record {
     /// The executor may have an expiry for the tasks.
     #[serde(rename = "d", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_deadline: bool,
-    /// The executor stops all tasks at the lease's end, also without the daemon.
+    /// The executor stops all tasks at the end of a short lease, also without the daemon.
     #[serde(rename = "f", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_enforced: bool,
     /// Other nodes name this one as the home, so an absent volume is lost and not new.

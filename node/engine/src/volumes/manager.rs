@@ -102,6 +102,17 @@ impl Manager<'_> {
         }
         for spec in survivors {
             self.begin_volume_use(&spec);
+            // No copies were made meanwhile. The next one resets this.
+            for name in spec
+                .volume_copies
+                .keys()
+                .filter(|it| self.volumes.local.is_home(it))
+                .collect::<Vec<_>>()
+            {
+                self.update(name, |it| {
+                    it.record.has_diverged |= it.record.has_deadline && !it.record.is_enforced
+                });
+            }
         }
         if !self.volumes.copies.is_empty() || !self.volumes.local.all.is_empty() {
             self.schedule_maintenance();

@@ -124,7 +124,8 @@ impl Network {
     /// Holds the frames from and to a machine until a time. TCP delivers them afterwards.
     pub(crate) fn stall(&mut self, machine: u32, until: Time) {
         self.stalled.resize(self.links.len(), Time::ZERO);
-        self.stalled[machine as usize] = until;
+        // A shorter stall must not let later frames overtake those that are held.
+        self.stalled[machine as usize] = until.max(self.stalled[machine as usize]);
     }
 
     /// Whether frames pass from one machine to another.

@@ -573,3 +573,32 @@ fn declarations_add_little_idle_traffic() {
 fn declarations_add_little_idle_traffic_on_500_nodes() {
     compare_idle_traffic(500);
 }
+
+#[test]
+fn a_restart_without_a_project_keeps_the_count_from_the_other_side() {
+    let (mut world, nodes) = cluster(1, 3);
+    let spec = JobSpec {
+        project: String::new(),
+        ..web("1")
+    };
+    let job = world.submit(nodes[0], spec.clone()).unwrap();
+    world.run_for(5 * SECOND);
+    world.cut(&nodes[..1], &nodes[1..]);
+    world.run_for(15 * SECOND);
+    ask(&mut world, nodes[0], Command::Scale { job, count: 3 }).unwrap();
+    world.run_for(2 * SECOND);
+    let actor = world.job(nodes[1], job).unwrap().actor;
+    world
+        .submit(
+            actor,
+            JobSpec {
+                replaces: Some(job),
+                ..spec
+            },
+        )
+        .unwrap();
+    world.run_for(30 * SECOND);
+    world.heal();
+    world.run_for(60 * SECOND);
+    assert_eq!(versions(&world).len(), 3);
+}

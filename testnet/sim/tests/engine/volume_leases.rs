@@ -313,8 +313,33 @@ fn one_of_two_creates_a_copied_volume_only_on_request_or_after_a_clean_shutdown(
             running(&world, job).len(),
             usize::from(writes_in_minority || is_clean)
         );
+        let waits = &world.job(nodes[0], job).unwrap().waits;
+        assert_eq!(
+            waits.iter().any(|it| it.1.contains("majority")),
+            !writes_in_minority && !is_clean
+        );
         world.boot(nodes[1]);
         world.run_for(30 * SECOND);
         assert_eq!(running(&world, job).len(), 1);
+    }
+}
+
+#[test]
+fn the_writes_until_the_end_of_a_long_lease_are_reported() {
+    for kills_daemon in [false, true] {
+        let mut spec = database();
+        spec.volume_copies.get_mut("data").unwrap().lost_after_ms = Some(20_000);
+        let mut db = Database::on(3, spec);
+        match kills_daemon {
+            true => db.world.kill(db.home, false),
+            false => db.world.cut(&[db.home], &db.rest),
+        }
+        db.world.run_for(40 * SECOND);
+        match kills_daemon {
+            true => db.world.boot(db.home),
+            false => db.world.heal(),
+        }
+        assert_ne!(db.writers_after(30), [db.home]);
+        assert!(db.has_diverged());
     }
 }

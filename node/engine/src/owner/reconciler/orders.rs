@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use starling_wire::declared::{Entry, Orders};
-use starling_wire::{JobId, Scale, Time};
+use starling_wire::declared::{Entry, Orders, Transition};
+use starling_wire::{JobId, JobSpec, Scale, Time};
 
 use super::is_holder;
 use crate::context::Ctx;
@@ -31,12 +31,21 @@ pub(in crate::owner) fn scale_version(job: &Job, date: Time) -> u32 {
         .min(u32::MAX - SPARE_VERSIONS)
 }
 
-/// Whether a job has the count of the version that it was started from.
-fn inherits_count(job: &Job) -> bool {
-    job.spec.replaces.is_none() && job.first_version.is_some() && job.scale.is_original()
-}
-
 impl Owner {
+    /// Whether a job has the count of the version that it was started or restarted from.
+    fn inherits_count(&self, job: &Job) -> bool {
+        job.first_version.is_some()
+            && job.scale.is_original()
+            && (job.spec.replaces.is_none() || self.restarted(&job.spec).is_some())
+    }
+
+    /// The job whose tasks an update only restarts.
+    fn restarted(&self, spec: &JobSpec) -> Option<&Job> {
+        self.jobs
+            .get(&spec.replaces?)
+            .filter(|old| old.spec.transition_to(spec) == Transition::Keep)
+    }
+
     pub(in crate::owner) fn takes_orders(&self, job: &Job, ctx: &Ctx<'_>) -> bool {
         is_service(&job.spec)
             && !job.spec.batch.needs_host()
@@ -49,6 +58,9 @@ impl Owner {
         let (id, count) = match command {
             Command::Stop(Target::Job(id)) | Command::Start(id) => (id, None),
             Command::Scale { job, count } => (job, Some(*count)),
+            Command::Submit(spec) => self
+                .restarted(spec)
+                .map(|old| (&old.id, Some(spec.count).filter(|it| *it != old.wanted())))?,
             _ => return None,
         };
         let job = self
@@ -60,14 +72,18 @@ impl Owner {
             job.is_rolled_back() || (job.state == JobState::Active && self.is_replaced(*id));
         let at = self.after_commands(job, ctx);
         let inherited = match command {
-            Command::Start(_) if !inherits_count(job) => {
+            Command::Start(_) | Command::Submit(_) if !self.inherits_count(job) => {
                 (job.submitted + SCALE_UNIT * job.scale.version, job.wanted())
             }
             _ => (Time::ZERO, 0),
         };
         (!is_outdated).then(|| Orders {
             service: job.service(),
-            stopped: count.map_or(at, |_| Time::ZERO),
+            stopped: if matches!(command, Command::Stop(_) | Command::Start(_)) {
+                at
+            } else {
+                Time::ZERO
+            },
             scaled: count.map_or(inherited, |count| (at, count)),
         })
     }
@@ -103,7 +119,7 @@ impl Owner {
         };
         let scale = Scale {
             version: scale_version(job, orders.scaled.0)
-                .max((inherits_count(job) && orders.scaled.1 > 0).into()),
+                .max((self.inherits_count(job) && orders.scaled.1 > 0).into()),
             count: orders.scaled.1,
         };
         let is_scalable = job.spec.sizing.is_default()

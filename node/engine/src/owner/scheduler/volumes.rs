@@ -11,6 +11,8 @@ use crate::context::Ctx;
 use crate::owner::Owner;
 use crate::owner::jobs::Jobs;
 use crate::versions::knows_v12;
+use crate::volumes::NO_MAJORITY;
+use crate::volumes::quorum::Voters;
 
 /// Time for a returning node to report its tasks before more are placed on its volumes.
 const RETURN_DELAY: Duration = Duration::from_secs(1);
@@ -28,6 +30,17 @@ pub(super) enum Binding {
     Apart(String),
 }
 
+/// Whether a job's first task waits for a majority, so that its volumes cannot be created twice.
+fn is_guarded(spec: &JobSpec, ctx: &Ctx<'_>) -> bool {
+    !spec.volume_copies.is_empty()
+        && !spec.writes_in_minority()
+        && ctx
+            .members
+            .all(ctx.gossip)
+            .filter_map(|it| it.fixed)
+            .all(knows_v12)
+}
+
 impl Scheduler {
     pub(super) fn binding(&self, spec: &JobSpec, jobs: &Jobs, ctx: &Ctx<'_>) -> Binding {
         // A home that has just refused a task is not asked again at once.
@@ -37,6 +50,15 @@ impl Scheduler {
         });
         if let Some(reason) = refusal {
             return Binding::Apart(reason);
+        }
+        if let Some(name) = spec
+            .binding_volumes()
+            .find(|it| ctx.volumes.home(it).is_none())
+            && is_guarded(spec, ctx)
+            && !Voters::on(ctx.me, None, ctx.members, ctx.gossip)
+                .is_majority(|it| it.state.is_live())
+        {
+            return Binding::Apart(format!("its new volume {name}, which needs {NO_MAJORITY}"));
         }
         let mut binding = Binding::None;
         for name in spec.binding_volumes() {
@@ -73,14 +95,7 @@ impl Scheduler {
         jobs: &Jobs,
         ctx: &Ctx<'_>,
     ) -> bool {
-        // If its first task waits for a majority, a volume cannot be created twice.
-        let is_guarded = !spec.volume_copies.is_empty()
-            && !spec.writes_in_minority()
-            && ctx
-                .members
-                .all(ctx.gossip)
-                .flat_map(|it| it.fixed)
-                .all(knows_v12);
+        let is_guarded = is_guarded(spec, ctx);
         let mut homes = spec.binding_volumes().map(|name| match is_guarded {
             true => ctx.volumes.home(name),
             false => self.volume_home(name, jobs, ctx),

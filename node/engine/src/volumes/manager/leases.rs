@@ -27,6 +27,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of renewals in the time of a lease. The tasks are stopped after half of that time.
 const RENEWALS: u32 = 8;
+/// With a longer lease, the writes between the last copy and its end are reported if they are set aside.
+const MAX_QUIET_LEASE: Duration = Duration::from_secs(8);
 /// The extension that cancels a lease.
 const UNLIMITED: Duration = Duration::from_secs(50 * 365 * 24 * 3_600);
 
@@ -246,6 +248,9 @@ impl Manager<'_> {
             || (lacks_majority
                 && uptime >= DISCOVERY_TIME
                 && now.since(state.began) >= START_TIMEOUT);
+        if state.is_fenced && lease > MAX_QUIET_LEASE && !tasks.is_empty() {
+            self.update(name, |volume| volume.record.has_diverged = true);
+        }
         state.may_start = state.is_synced && (is_fresh || !is_leased) && !lacks_majority;
         if let Some(start) = start.filter(|_| is_leased && is_fresh) {
             // The margin covers clocks that run at different rates.
@@ -267,7 +272,9 @@ impl Manager<'_> {
             return;
         }
         // The guard of containers ends with a daemon that itself runs in a container.
-        let is_enforced = until.is_some() && tasks.iter().all(|it| it.spec.container.is_none());
+        let is_enforced = until.is_some()
+            && state.lease <= MAX_QUIET_LEASE
+            && tasks.iter().all(|it| it.spec.container.is_none());
         let had_deadline = self.update(name, |volume| {
             volume.record.is_enforced = is_enforced;
             std::mem::replace(&mut volume.record.has_deadline, until.is_some())

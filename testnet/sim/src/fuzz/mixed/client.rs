@@ -85,7 +85,7 @@ impl<'a> Run<'a> {
                 .is_some_and(|old| job::version_of(&old.spec) == job::version_of(spec))
         };
         let (values, possible): (_, Vec<_>) = match &command {
-            Command::Submit(spec) if spec.is_declarable() && is_restart(spec) => {
+            Command::Submit(spec) if is_restart(spec) => {
                 (vec![(Field::Runs, 1)], defined(spec, spec.count))
             }
             Command::Submit(spec) => (
