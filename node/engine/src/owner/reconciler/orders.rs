@@ -43,7 +43,7 @@ impl Owner {
     fn restarted(&self, spec: &JobSpec) -> Option<&Job> {
         self.jobs
             .get(&spec.replaces?)
-            .filter(|old| old.spec.transition_to(spec) == Transition::Keep)
+            .filter(|old| !old.is_updating() && old.spec.transition_to(spec) == Transition::Keep)
     }
 
     pub(in crate::owner) fn takes_orders(&self, job: &Job, ctx: &Ctx<'_>) -> bool {
