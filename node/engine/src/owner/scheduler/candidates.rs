@@ -28,8 +28,11 @@ pub(super) struct Distrusted {
 }
 
 impl Distrusted {
-    /// A node refused a claim despite reporting free capacity.
+    /// A node refused a claim despite reporting free capacity. Claims that were sent together count once.
     pub(super) fn add(&mut self, node: NodeId, now: Time) {
+        if !self.trusts(&node, now) {
+            return;
+        }
         if self.nodes.len() >= MAX_BACKED_OFF {
             self.nodes.retain(|_, (until, _)| *until > now);
         }
@@ -160,6 +163,15 @@ mod tests {
         assert!(failing.avoids(&node, Time::ZERO + FAILURE_BACKOFF.first));
         failing.succeeded(&node);
         assert!(!failing.avoids(&node, Time::ZERO));
+    }
+
+    #[test]
+    fn a_burst_of_refusals_counts_once() {
+        let (mut backoff, node) = (Distrusted::default(), NodeId([1; 32]));
+        for _ in 0..10 {
+            backoff.add(node, Time::ZERO);
+        }
+        assert!(backoff.trusts(&node, Time::ZERO + BACKOFF.first));
     }
 
     #[test]
