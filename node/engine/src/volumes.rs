@@ -111,6 +111,20 @@ impl Volumes {
         }
     }
 
+    /// Notes a worker's unproven reports of newer copies, for the volumes that have not been confirmed since the start.
+    pub(crate) fn note_objections(&mut self, from: NodeId, copies: &[VolumeCopy]) {
+        for copy in copies {
+            if copy.is_kept()
+                && copy.taken > self.newest_taken(&copy.volume)
+                && let Some(state) = self.quorum.confirmations.get_mut(&copy.volume)
+                && !state.is_synced
+                && state.term == copy.term
+            {
+                state.objector = Some(from);
+            }
+        }
+    }
+
     /// Whether the table lists a copy of a volume on `node`.
     pub(crate) fn has_copy(&self, volume: &str, node: NodeId) -> bool {
         let copy = self.copies.at(volume, node);
@@ -237,6 +251,17 @@ impl Volumes {
             );
         }
         let local = local?;
+        if self
+            .quorum
+            .confirmations
+            .get(volume)
+            .is_some_and(|it| it.objector.is_some())
+        {
+            return Some(format!(
+                "a worker reports a newer copy, and no admin node is reachable to confirm that; start one, or keep this data with `starling volume adopt {volume} {}`",
+                self.get(volume)?.host
+            ));
+        }
         let Some(fault) = local.fault() else {
             return local.error.clone().filter(|_| local.record.invalid);
         };

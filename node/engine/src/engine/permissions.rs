@@ -15,7 +15,7 @@ use starling_wire::removals::RemovalMessage;
 use starling_wire::sharing::SharingMessage;
 use starling_wire::sizing::SizingMessage;
 use starling_wire::update::ServiceVersion;
-use starling_wire::{Epoch, JobId, JobSpec, NodeId, TaskId, Time, VolumeHome};
+use starling_wire::{Epoch, JobId, JobSpec, NodeId, TaskId, Time, VolumeCopy, VolumeHome};
 
 use crate::host::Host;
 use crate::job::Job;
@@ -51,6 +51,8 @@ pub(super) struct Removed {
     pub(super) reports: Vec<Report>,
     /// Homes that the sender cannot prove.
     pub(super) homes: Vec<VolumeHome>,
+    /// Copies that the sender may not publish.
+    pub(super) copies: Vec<VolumeCopy>,
 }
 
 impl<'a> Screen<'a> {
@@ -110,7 +112,9 @@ impl<'a> Screen<'a> {
             JobMessage::Volumes(homes) => {
                 self.removed.homes = homes.extract_if(.., |it| !self.may_set_home(it)).collect();
             }
-            JobMessage::VolumeCopies(copies) => copies.retain(|copy| self.may_publish(copy)),
+            JobMessage::VolumeCopies(copies) => {
+                self.removed.copies = copies.extract_if(.., |it| !self.may_publish(it)).collect();
+            }
             JobMessage::GiveVolumes(all) => return all.iter().all(|it| self.is_home(&it.volume)),
             JobMessage::TakeVolume { volume, .. } => {
                 let hash = hash_of(volume);

@@ -77,6 +77,7 @@ impl Engine {
         let removed = screen.removed;
         self.volumes
             .learn_unconfirmed(removed.homes, self.gossip.me());
+        self.volumes.note_objections(from, &removed.copies);
         if let JobMessage::Copy { seq, items } = message {
             let jobs = items.iter().map(|item| item.job);
             let unsigned = jobs.filter(|id| !self.is_presented(&presented, *id));

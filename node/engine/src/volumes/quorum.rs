@@ -161,6 +161,8 @@ pub(crate) struct Confirmations {
     pub(crate) enforced: Option<Time>,
     /// The reachable members have had the chance to send later rows.
     pub(crate) is_synced: bool,
+    /// A worker that has named a newer copy instead. An admin has to settle that.
+    pub(crate) objector: Option<NodeId>,
     /// No member knows of another home.
     pub(crate) is_unanimous: bool,
     pub(crate) may_start: bool,

@@ -3,6 +3,7 @@
 
 use super::Manager;
 use crate::volumes::data::LocalVolume;
+use crate::volumes::quorum::{Confirmations, Voters};
 
 impl Manager<'_> {
     /// Compares the data of each volume with its newest copy.
@@ -30,6 +31,31 @@ impl Manager<'_> {
                 .and_then(LocalVolume::fault);
             self.update(&name, |volume| volume.compare_with(newest.as_ref()));
             self.on_fault_changed(&name, before);
+        }
+    }
+
+    /// Ends the wait after a worker's unproven report of a newer copy. Without another admin, that wait would never end.
+    pub(super) fn settle_objection(
+        &mut self,
+        name: &str,
+        state: &mut Confirmations,
+        voters: &Voters<'_>,
+    ) {
+        let Some(objector) = state.objector else {
+            return;
+        };
+        let mut admins = voters
+            .others
+            .iter()
+            .filter(|it| self.gossip.roster().is_admin(&it.node))
+            .peekable();
+        if self.volumes.local.is_current(name)
+            || state.answers.contains_key(&objector)
+            || admins.peek().is_none()
+            || admins.any(|it| voters.is_implied(it) || state.answers.contains_key(&it.node))
+        {
+            state.objector = None;
+            self.host.volume_freed();
         }
     }
 

@@ -174,6 +174,7 @@ impl Manager<'_> {
         rules: Rules,
         tasks: &[VolumeUser],
     ) {
+        self.settle_objection(name, state, voters);
         let (now, lease) = (self.now, state.lease);
         let uptime = now.since(self.host.started());
         let has_spoken = |it: &Member<'_>| match self.gossip.state(&it.node) {
@@ -197,8 +198,8 @@ impl Manager<'_> {
         } else {
             SYNC_TIMEOUT
         };
-        state.is_synced |=
-            now.since(state.began) >= timeout || voters.others.iter().all(has_spoken);
+        state.is_synced |= state.objector.is_none()
+            && (now.since(state.began) >= timeout || voters.others.iter().all(has_spoken));
 
         state.is_unanimous = voters
             .others
