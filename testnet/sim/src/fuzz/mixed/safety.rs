@@ -179,10 +179,16 @@ impl Run<'_> {
             {
                 history.alone.insert(*node, world.now());
             }
+            // A removed node is no member until this one learns of its return.
+            let is_member = |other: &NodeId| {
+                world
+                    .engine(*node)
+                    .is_none_or(|it| !it.gossip().is_removed(other))
+            };
             let apart = world
                 .live()
-                .filter(|other| !world.connects(*node, other.node));
-            if 2 * apart.count() > self.cluster.nodes.len() {
+                .filter(|other| is_member(&other.node) && !world.connects(*node, other.node));
+            if 2 * apart.count() > self.cluster.nodes.iter().filter(|it| is_member(it)).count() {
                 history
                     .minorities
                     .entry(*node)
