@@ -95,6 +95,8 @@ enum Part {
     Recovery,
     /// Recovery time after a network partition; requires root and iproute2
     Cut,
+    /// Outage that a client sees after a power cut, without and with a volume; requires root and iproute2
+    Outage,
     /// Nodes falsely marked dead while all cores are saturated
     Loaded,
     /// Accuracy of run time and slowdown estimates; requires two cores, taskset and xz
@@ -300,6 +302,7 @@ async fn one(part: Part, report: &mut Report, scale: &Scale) -> Result<(), Bench
         Part::Busy => idle::busy(report, scale, 20).await?,
         Part::Recovery => recovery::kills(report, scale).await?,
         Part::Cut => recovery::partitions(report, scale).await?,
+        Part::Outage => recovery::outages(report, scale).await?,
         Part::Loaded => loaded::run(report, scale).await?,
         Part::Beliefs => classes::run(report, scale).await?,
         Part::Speeds => interference::speeds(report, scale).await?,

@@ -8,6 +8,7 @@ mod judge;
 mod lab;
 mod machine;
 mod observers;
+pub(crate) mod outage;
 mod stream;
 mod user;
 mod verdict;

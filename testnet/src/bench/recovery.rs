@@ -12,6 +12,7 @@ use super::report::{Aim, Measure, Report};
 use super::stats::Sample;
 use super::world::{WAIT_TIMEOUT, World, job};
 use super::{BenchError, Scale};
+use crate::endure::outage;
 
 const PARTITION: &str = "a node is partitioned";
 /// Cluster size in the partition benchmark.
@@ -104,6 +105,42 @@ pub(crate) async fn partitions(report: &mut Report, scale: &Scale) -> Result<(),
     }
     report_losses(report, Role::Host, PARTITION, NODES, 3.0, &losses);
     report_healings(report, &healings);
+    Ok(())
+}
+
+/// Measures the outage of a service with one task after a power cut.
+pub(crate) async fn outages(report: &mut Report, scale: &Scale) -> Result<(), BenchError> {
+    if let Err(reason) = TestNetwork::create(outage::NODES) {
+        report.skip(format!("outage: skipped ({reason})"));
+        return Ok(());
+    }
+    for (part, job, path) in [
+        ("a stateless service loses power", "web", "/"),
+        ("a volume's home loses power", "db", "/put/1"),
+    ] {
+        let mut seconds = Vec::new();
+        for _ in 0..scale.trials {
+            seconds.push(outage::measure(&scale.exe, job, path).await?.as_secs_f64());
+        }
+        let sample: Sample = seconds.into_iter().collect();
+        report.add(Measure::median(
+            part,
+            "until a request succeeds",
+            outage::NODES,
+            "s",
+            &sample,
+        ));
+        report.add(
+            Measure::one(
+                part,
+                "worst case",
+                outage::NODES,
+                "s",
+                sample.percentile(100),
+            )
+            .of(sample.len()),
+        );
+    }
     Ok(())
 }
 

@@ -126,7 +126,7 @@ impl User {
             .map_err(BenchError::io("cannot write a job's file"))
     }
 
-    async fn set_secret(&self, at: usize, version: u32) -> Result<bool, BenchError> {
+    pub(super) async fn set_secret(&self, at: usize, version: u32) -> Result<bool, BenchError> {
         self.write("secret", version.to_string())?;
         Ok(self
             .access
@@ -174,7 +174,7 @@ impl User {
         is_acknowledged
     }
 
-    async fn apply(
+    pub(super) async fn apply(
         &self,
         at: usize,
         job: &'static str,
