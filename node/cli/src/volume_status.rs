@@ -202,6 +202,7 @@ fn table(volumes: &VolumeList, now_ms: u64, style: Style) -> String {
         };
         let copies = match (volume.copies.len(), volume.wanted_copies) {
             (0, 0) => none(),
+            (have, 0) => have.to_string(),
             (have, wanted) => format!("{have}/{wanted}"),
         };
         let newest = volume.copies.first();
