@@ -9,7 +9,7 @@ use starling_api::{FileEntry, FileRequest, JobRequest, TaskState};
 use crate::world::{SOON, World, temp_dir, until, until_true};
 
 /// The files under a subdirectory of a node's content store.
-fn stored(world: &World, at: usize, what: &str) -> Vec<PathBuf> {
+pub(crate) fn stored(world: &World, at: usize, what: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut open = vec![world.member(at).dir.join("content").join(what)];
     while let Some(dir) = open.pop() {

@@ -2,6 +2,7 @@
 
 use starling_api::{JobDetail, NodeState, NodeView};
 
+use crate::files::stored;
 use crate::world::{SOON, World, until};
 
 const LOG: &str = "$STARLING_VOLUME_DB/log";
@@ -124,6 +125,37 @@ async fn the_volume_of_an_active_job_without_a_task_is_not_deleted() {
 async fn home(world: &World) -> String {
     let volume = world.client(0).volume("db").await.unwrap();
     volume.node.name
+}
+
+#[tokio::test]
+async fn a_holder_repairs_a_damaged_copy_from_another_holder() {
+    let mut world = World::of(3).await;
+    let make = "head -c 100000 /dev/urandom >$STARLING_VOLUME_DB/data";
+    world
+        .cli(
+            0,
+            &[
+                "run", "--wait", "--on", "node-0", "--volume", "db", "--", "sh", "-c", make,
+            ],
+        )
+        .await
+        .ok();
+    for holder in ["node-1", "node-2"] {
+        world.cli(0, &["volume", "copy", "db", holder]).await.ok();
+    }
+    world.fleet.leave(1).await.unwrap();
+    let chunk = stored(&world, 1, "chunks").remove(0);
+    let intact = std::fs::read(&chunk).unwrap();
+    std::fs::write(&chunk, vec![1; intact.len()]).unwrap();
+    world.boot(1).await;
+    until("the chunk is repaired", SOON, async || {
+        let found = std::fs::read(&chunk).map_err(|it| it.to_string())?;
+        (found == intact)
+            .then_some(())
+            .ok_or_else(|| "it is damaged".to_owned())
+    })
+    .await;
+    world.end().await;
 }
 
 #[tokio::test]

@@ -378,6 +378,43 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_schedule_is_degraded_while_a_run_blocks_later_ones() {
+        for (runtime_ms, condition) in [
+            ("1000", JobCondition::Scheduled),
+            ("3600000", JobCondition::Degraded),
+        ] {
+            let mut world = World::new(0, Options::new(1));
+            let node = world.nodes()[0];
+            let spec = JobSpec {
+                name: "backup".into(),
+                command: ["sim", runtime_ms, "0"].map(Into::into).into(),
+                count: 1,
+                attempts: 1,
+                need: Resources {
+                    cpu: 100,
+                    ..Resources::default()
+                },
+                schedule: Some(Box::new(Schedule {
+                    pattern: "* * * * *".into(),
+                    time_zone: "UTC".into(),
+                    late_ms: 30_000,
+                    overlap: Overlap::Skip,
+                    ..Schedule::default()
+                })),
+                ..JobSpec::default()
+            };
+            world.run_for(Duration::from_secs(10));
+            let id = world.submit(node, spec).unwrap();
+            world.run_for(RUN_GRACE * 2);
+            let engine = world.engine(node).unwrap();
+            assert_eq!(
+                schedule(engine, engine.job(id).unwrap(), Dates::default()).0,
+                condition
+            );
+        }
+    }
+
+    #[test]
     fn jobs_on_each_node_are_degraded_once_the_cluster_outgrows_a_view() {
         let mut options = Options::new(30);
         let gossip = &mut options.config.gossip;
