@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use starling_api::{JobCondition, JobHealth, JobSummary, TargetState};
 use starling_engine::{Engine, Job, JobState, Task, TaskState};
+use starling_wire::job::Partition;
 use starling_wire::schedule::Overlap;
 use starling_wire::{Health, Restart, Time};
 
@@ -16,6 +17,8 @@ const CRASH_LOOP: u32 = 3;
 const RECOVERY_MARGIN: Duration = Duration::from_secs(10);
 /// How long a replica may wait for its dependencies, or run without ever being ready, and still count as starting.
 const START_GRACE: Duration = Duration::from_secs(120);
+/// Time in which a new version gets a node and a lease.
+const PLACEMENT_GRACE: Duration = Duration::from_secs(3);
 /// Time in which a restarted owner learns which tasks are ready.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// How long a scheduled run may wait, or cause later ones to be skipped, before the schedule counts as blocked.
@@ -156,7 +159,9 @@ impl<'a> Tasks<'a> {
         if let Some(reason) = self.crash_loop() {
             return (JobCondition::CrashLooping, Some(reason));
         }
-        let trouble = (ready < wanted).then(|| self.trouble()).flatten();
+        let trouble = (ready < wanted)
+            .then(|| self.trouble().or_else(|| self.stall()))
+            .flatten();
         match (update, trouble) {
             (Some(update), trouble) if ready > 0 || trouble.is_none() => {
                 let progress = format!("{} of {wanted} tasks updated", update.ready);
@@ -172,6 +177,47 @@ impl<'a> Tasks<'a> {
                 None => (JobCondition::Healthy, None),
             },
         }
+    }
+
+    /// Why no task of either version runs or is being started, unless the service is new or is waking.
+    fn stall(self) -> Option<String> {
+        let (spec, age) = (&self.job.spec, self.now().since(self.job.submitted));
+        let versions = || self.previous().into_iter().chain([self]);
+        // Hosts report the wait for a lease late, and nothing else delays a task without content to fetch.
+        let only_leases =
+            spec.partition == Partition::Stop && spec.files.is_empty() && spec.vm.is_none();
+        let is_active = |task: &Task| match presence::state(self.engine, task) {
+            TaskState::Pending => false,
+            TaskState::Starting => !task.leasing && !only_leases,
+            _ => true,
+        };
+        if spec.sizing.sleep_after_ms.is_some()
+            || versions().flat_map(Self::open).any(|it| is_active(it.1))
+        {
+            return None;
+        }
+        let blocker = self.previous().and_then(|old| {
+            let (index, task) = old.open().find(|it| it.1.state != TaskState::Pending)?;
+            Some(format!(
+                "in the previous version, {}",
+                old.describe(index, task)
+            ))
+        });
+        let grace = if spec.after.is_empty() {
+            PLACEMENT_GRACE
+        } else {
+            START_GRACE
+        };
+        blocker.or_else(|| self.cause().filter(|_| age > grace))
+    }
+
+    /// The version that is being replaced.
+    fn previous(self) -> Option<Self> {
+        let old = self.job.spec.replaces.filter(|_| self.job.is_updating())?;
+        Some(Self {
+            job: self.engine.job(old)?,
+            ..self
+        })
     }
 
     /// Whether a missing replica was rescheduled, so that its clients notice the time that it takes to start.
@@ -225,8 +271,7 @@ impl<'a> Tasks<'a> {
 
     /// The number of ready replicas, including those of the version that is being replaced.
     fn ready_replicas(self) -> u32 {
-        let old = self.job.spec.replaces.filter(|_| self.job.is_updating());
-        let old = old.and_then(|id| self.engine.job(id));
+        let old = self.previous().map(|it| it.job);
         let ready = |job| updates::ready(self.engine, job);
         (ready(self.job) + old.map_or(0, ready)).min(self.job.wanted())
     }
@@ -412,6 +457,45 @@ mod tests {
                 condition
             );
         }
+    }
+
+    #[test]
+    fn an_update_does_not_hide_the_loss_of_the_only_replica() {
+        let mut options = Options::new(3);
+        options.config.lease = Duration::from_secs(20);
+        let mut world = World::new(0, options);
+        let nodes = world.nodes();
+        world.run_for(Duration::from_secs(10));
+        let mut spec = JobSpec {
+            name: "solo".into(),
+            command: ["sim", "3600000", "0"].map(Into::into).into(),
+            count: 1,
+            attempts: 1,
+            need: Resources {
+                cpu: 100,
+                ..Resources::default()
+            },
+            restart: Restart::Always,
+            partition: Partition::Stop,
+            ..JobSpec::default()
+        };
+        let old = world.submit(nodes[0], spec.clone()).unwrap();
+        world.run_for(Duration::from_secs(10));
+        world.unplug(world.job(nodes[0], old).unwrap().tasks[0].node.unwrap());
+        world.run_for(Duration::from_secs(3));
+        let owner = world.actor(old).unwrap();
+        spec.replaces = Some(old);
+        let new = world.submit(owner, spec).unwrap();
+        let mut condition_after = |seconds| {
+            world.run_for(Duration::from_secs(seconds));
+            let engine = world.engine(owner).unwrap();
+            views::summary(engine, engine.job(new).unwrap(), Dates::default())
+                .health
+                .unwrap()
+                .state
+        };
+        assert_eq!(condition_after(4), JobCondition::Down);
+        assert_eq!(condition_after(120), JobCondition::Healthy);
     }
 
     #[test]
