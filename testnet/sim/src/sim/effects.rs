@@ -93,7 +93,10 @@ impl World {
                     self.audit_scaling(at, &event);
                     self.on_event(at, event);
                 }
-                Effect::Left => self.stop_daemon(at, false),
+                Effect::Left => {
+                    self.flush_disk(at);
+                    self.stop_daemon(at, false);
+                }
             }
         }
     }

@@ -50,6 +50,7 @@ impl Run<'_> {
                     .filter(is_other)
                     .find(|it| self.plan.about("workers", *it).is_none())?;
                 self.erase(node, Backup::default());
+                self.note_erased();
                 self.destroyed.insert(node);
                 if step.verb == "reinstall" {
                     let (_, spare) = self
@@ -63,6 +64,7 @@ impl Run<'_> {
             }
             "restore" => {
                 self.erase(node, self.backups.get(&node)?.clone());
+                self.note_erased();
                 self.note_restored(node);
                 self.world.boot(node);
             }

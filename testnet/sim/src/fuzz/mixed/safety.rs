@@ -214,9 +214,32 @@ impl Run<'_> {
         })
     }
 
+    /// Data is no longer outdated when the disks with its newer copies have been erased.
+    pub(super) fn note_erased(&mut self) {
+        let machines = &self.world.machines;
+        self.history.outdated.retain(|(_, name), written| {
+            machines
+                .iter()
+                .flat_map(|it| it.copies_of(name))
+                .any(|at| at > *written)
+        });
+    }
+
     pub(super) fn note_restored(&mut self, node: NodeId) {
         for (name, dir) in &self.world.machines[&node].volumes.disk {
-            let newest = self.world.live().flat_map(|it| it.copies_of(name)).max();
+            // Content that is still in transit is no copy yet.
+            let tables = self.world.live().flat_map(|it| &it.engine);
+            let listed = tables
+                .flat_map(|it| it.volume_copies())
+                .filter(|it| it.volume == *name)
+                .flat_map(|it| &it.parts);
+            let newest = listed
+                .flat_map(|part| {
+                    self.world
+                        .live()
+                        .filter_map(|it| it.volumes.copies.get(&part.content)?.written)
+                })
+                .max();
             if let Some(written) = dir.written.filter(|_| newest > dir.written) {
                 self.history.outdated.insert((node, name.clone()), written);
             }

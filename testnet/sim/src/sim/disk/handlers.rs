@@ -26,6 +26,26 @@ impl World {
         self.act(at, settled.effects);
     }
 
+    /// Completes the pending writes of a daemon that leaves, and publishes the events that wait for them.
+    pub(in crate::sim) fn flush_disk(&mut self, at: u32) {
+        let (disk, mut events) = (&mut self.machines.at_mut(at).disk, Vec::new());
+        while disk.condition == Condition::Healthy
+            && let Some(writing) = disk
+                .writing
+                .take()
+                .or_else(|| disk.commit.next(disk.commit.next_deadline()?))
+        {
+            disk.write(writing.rows.iter().cloned());
+            events.extend(
+                disk.commit
+                    .answered(self.now, writing.number, Ok(()))
+                    .effects,
+            );
+        }
+        events.retain(|it| matches!(it, Effect::Event(_)));
+        self.act(at, events);
+    }
+
     /// Starts the next transaction, if one is due.
     pub(in crate::sim) fn write_next(&mut self, at: u32) {
         let disk = &mut self.machines.at_mut(at).disk;
