@@ -13,11 +13,12 @@ mod preempt;
 mod tombstones;
 mod waitlist;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use starling_placement::Priority;
 use starling_placement::order::Waitlist;
-use starling_wire::{Epoch, JobSpec, Load, NodeId, TaskId, Time};
+use starling_wire::{Epoch, JobId, JobSpec, Load, NodeId, TaskId, Time};
 
 use crate::context::Ctx;
 use crate::counters::SharingCounters;
@@ -42,6 +43,8 @@ pub(super) struct Scheduler {
     freed: bool,
     ports: Ports,
     tombstones: Tombstones,
+    /// The last jobs that were refused because a volume is unavailable, and that volume.
+    unstartable: VecDeque<(JobId, String)>,
     scouts: ScoutSet,
     /// The load that was last published by gossip.
     published: Load,

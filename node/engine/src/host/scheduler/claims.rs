@@ -206,6 +206,7 @@ impl Host {
             }
             Admission::Reject(Rejection::Slowdown) => Err(Refusal::Slowed),
             Admission::Reject(Rejection::Volume) => {
+                self.note_unstartable(task.job, spec, ctx);
                 explain_volume_refusal(owner, spec, ctx);
                 Err(Refusal::Full)
             }

@@ -89,6 +89,7 @@ impl Host {
         let is_first = before.is_none() && request.known.is_none() && hold.state.possible > 0;
         let is_granted = match hold.mode.clone() {
             _ if hold.tasks == 0 || hold.priority() == Priority::BestEffort => false,
+            _ if self.is_unstartable(request.job, ctx) => false,
             HoldMode::Wait => {
                 self.scheduler.redeem_offer(&owner, &hold.demand);
                 self.scheduler.bids.on_accept();

@@ -9,7 +9,7 @@ use starling_placement::preempt::{Cost, cheapest};
 use starling_placement::{Priority, Resources, Share};
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::sharing::{HoldMode, Preemptible, SharingMessage};
-use starling_wire::{Epoch, NodeId, Outcome, TaskId, Time};
+use starling_wire::{Epoch, JobId, JobSpec, NodeId, Outcome, TaskId, Time};
 
 use super::hold_requests::is_displaced;
 use super::holds::{Hold, HoldStage, after};
@@ -25,7 +25,28 @@ use crate::text;
 /// Time after the victims' grace period within which a hold must be claimed.
 const FILL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Maximum number of jobs that are remembered as waiting for a volume.
+const MAX_UNSTARTABLE: usize = 256;
+
 impl Host {
+    /// Remembers a job whose volume is unavailable. Its holds do not name the volume.
+    pub(super) fn note_unstartable(&mut self, job: JobId, spec: &JobSpec, ctx: &Ctx<'_>) {
+        if let Some((volume, _)) = ctx.volumes.unavailable_for(spec) {
+            let jobs = &mut self.scheduler.unstartable;
+            jobs.retain(|it| it.0 != job);
+            jobs.push_front((job, volume.to_owned()));
+            jobs.truncate(MAX_UNSTARTABLE);
+        }
+    }
+
+    /// Whether a job would be refused again, so that tasks would be preempted in vain.
+    pub(super) fn is_unstartable(&self, job: JobId, ctx: &Ctx<'_>) -> bool {
+        self.scheduler
+            .unstartable
+            .iter()
+            .any(|it| it.0 == job && ctx.volumes.unavailable(&it.1).is_some())
+    }
+
     /// The number of tasks that are stopped with one: the size of its gang, or 1.
     fn members(&self, task: &TaskId) -> u32 {
         let spec = self.jobs.spec(&task.job).filter(|spec| spec.sharing.gang);
