@@ -106,6 +106,11 @@ impl Engine {
         if !(1..PROTOCOL).contains(&config.fixed.protocol) {
             config.fixed.protocol = PROTOCOL;
         }
+        let members = Members::restored(
+            saved.read_members()?,
+            config.seeds.iter().map(|it| it.node).collect(),
+            now,
+        );
         let mut seeds = std::mem::take(&mut config.seeds);
         if !seeds.is_empty() {
             // Seeds are saved immediately, in case this run is short.
@@ -128,7 +133,7 @@ impl Engine {
             next_orphan_check: now + config.audit,
             config,
             gossip,
-            members: Members::restored(saved.read_members()?, now),
+            members,
             owner: Owner::default(),
             host: Host::default(),
             knowledge: Knowledge::default(),

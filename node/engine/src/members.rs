@@ -46,16 +46,31 @@ pub(crate) struct Members {
     started: Time,
     /// Whether those clocks have been equal since this daemon's start.
     had_equal_clock: bool,
+    /// The nodes that this one was started to join, until it has seen a member.
+    seeds: Vec<NodeId>,
 }
 
 impl Members {
-    pub(crate) const fn restored(rows: BTreeMap<NodeId, MemberRow>, now: Time) -> Self {
+    pub(crate) const fn restored(
+        rows: BTreeMap<NodeId, MemberRow>,
+        seeds: Vec<NodeId>,
+        now: Time,
+    ) -> Self {
         Self {
+            seeds,
             rows,
             next_refresh: now,
             started: now,
             had_equal_clock: false,
         }
+    }
+
+    /// Whether this node has never seen a member of the cluster that it joins, so that it cannot count majorities.
+    pub(crate) fn is_joining(&self, gossip: &Gossip) -> bool {
+        self.seeds
+            .iter()
+            .any(|it| *it != gossip.me() && counts(it, gossip))
+            && self.all(gossip).nth(1).is_none()
     }
 
     pub(crate) const fn note_change(&mut self) {
@@ -113,6 +128,7 @@ impl Members {
                 save.lazy()
             });
             self.rows.insert(member.node, row);
+            self.seeds.clear();
         }
         self.compare_clocks(gossip, now, saves);
     }

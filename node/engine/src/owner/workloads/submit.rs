@@ -362,6 +362,15 @@ pub(in crate::owner) fn check_feasible(
     is_update: bool,
     ctx: &Ctx<'_>,
 ) -> Result<(), CommandError> {
+    if (spec.partition == Partition::Stop || !spec.volume_copies.is_empty())
+        && ctx.members.is_joining(ctx.gossip)
+    {
+        Err(SpecError::new(
+            "job",
+            "this node has not yet reached its cluster, which may already run the job or have its volume",
+            "start another member, or submit the job there",
+        ))?;
+    }
     check_possible(spec, ctx)?;
     check_quota(spec, ctx)?;
     check_gang(spec, ctx)?;
