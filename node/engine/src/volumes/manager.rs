@@ -132,12 +132,12 @@ impl Manager<'_> {
         self.volumes.next = None;
         self.compare_with_copies();
         let users = self.host.volume_users();
-        self.confirm_volumes(&users);
+        self.confirm_durably(&users);
         let has_started = self.release_starts(&users);
         let users = self.host.volume_users();
         if has_started {
             // The executor gets the leases together with the starts.
-            self.confirm_volumes(&users);
+            self.confirm_durably(&users);
         }
         self.release_unused_homes();
         self.check_volumes(&users);
@@ -299,17 +299,50 @@ impl Manager<'_> {
         Ok(Reply::Done)
     }
 
+    /// Begins a new term for the volumes that would lose a tie although this node has their lease. The rival has had no
+    /// majority, so it lacks the writes.
+    fn defend_homes(&mut self, rivals: &[VolumeHome]) {
+        let volumes = &*self.volumes;
+        let is_defended = |rival: &&VolumeHome| {
+            let name = &rival.volume;
+            volumes
+                .confirmed(name)
+                .is_some_and(|own| own.term == rival.term && rival.replaces(own))
+                && volumes.local.all.get(name).is_some_and(|it| {
+                    it.record.term == Some(rival.term) && it.record.is_leased && it.in_use
+                })
+                && volumes
+                    .quorum
+                    .confirmations
+                    .get(name)
+                    .is_some_and(|it| it.may_start)
+        };
+        let moves: Vec<_> = rivals
+            .iter()
+            .filter(is_defended)
+            .map(|it| {
+                (
+                    it.volume.as_str(),
+                    format!("{} claimed it in a minority", it.host),
+                )
+            })
+            .collect();
+        self.become_home(&moves);
+    }
+
     /// Merges volume homes that a peer has sent.
     pub(crate) fn on_volumes(&mut self, from: NodeId, mut homes: Vec<VolumeHome>) {
         homes.truncate(MAX_HOMES);
         let me = self.gossip.me();
+        self.defend_homes(&homes);
         let mut left = Vec::new();
         homes.retain(|home| {
             if home.node != Some(me)
                 && let Some(volume) = self.volumes.local.all.get_mut(&home.volume)
             {
                 // The copies of a rival in the same term show nothing about this disk.
-                volume.is_current |= volume.record.term == Some(home.term);
+                volume.is_current |=
+                    volume.record.term == Some(home.term) && !volume.record.is_unborn;
             }
             if self.volumes.is_replaced_by(home, me) {
                 left.push(home.volume.clone());

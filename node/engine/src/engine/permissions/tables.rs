@@ -26,8 +26,9 @@ impl Screen<'_> {
     fn speaks_for(&self, volume: &str) -> bool {
         let home = self.volumes.confirmed(volume).and_then(|home| home.node);
         let state = home.and_then(|node| self.gossip.state(&node));
-        home == Some(self.from)
-            || (!state.is_some_and(MemberState::is_live) && self.owns_user_of(volume))
+        let is_absent =
+            !state.is_some_and(MemberState::is_live) || self.volumes.quorum.is_fenced(volume);
+        home == Some(self.from) || (is_absent && self.owns_user_of(volume))
     }
 
     fn owns_user_of(&self, volume: &str) -> bool {

@@ -466,7 +466,8 @@ fn is_check_due(volume: &LocalVolume, in_engine: bool, now: Time) -> bool {
         POLL_INTERVAL
     };
     let is_watched = checks.was_used || checks.error.is_some() || checks.fault.is_some();
-    let has_ended = checks.was_used && !volume.in_use && last < volume.idle_since;
+    let has_ended =
+        (checks.was_used || volume.record.is_unborn) && !volume.in_use && last < volume.idle_since;
     has_ended || next_stamp(volume, form).is_some() || (is_watched && now.since(last) >= interval)
 }
 

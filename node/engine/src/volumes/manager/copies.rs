@@ -15,6 +15,7 @@ use crate::effect::{CommandError, Effect, EventKind, Inside, Reply, VolumeEffect
 use crate::host::VolumeUsers;
 use crate::input::VolumeCheck;
 use crate::saved;
+use crate::versions::knows_v12;
 use crate::volumes::Volumes;
 use crate::volumes::copies::Sending;
 use crate::volumes::data::LocalVolume;
@@ -156,6 +157,7 @@ impl Manager<'_> {
             .members(group)
             .any(|it| it.record.is_unborn || it.checks.iter().any(|it| it.pending.is_some()));
         let is_busy = is_unsettled
+            || self.awaits_old_holder(group)
             || group.volumes.iter().any(|name| {
                 !self.volumes.quorum.is_synced(name)
                     || self.volumes.is_behind(name)
@@ -186,6 +188,17 @@ impl Manager<'_> {
         if !to.is_empty() {
             self.send_volumes(group.volumes.clone(), (to, is_whole), users);
         }
+    }
+
+    /// Whether a holder that cannot confirm has just returned. Its table may still name a newer copy.
+    fn awaits_old_holder(&self, group: &Group) -> bool {
+        let holders = self
+            .volumes
+            .copies_of(&group.volumes[0])
+            .filter_map(|it| self.gossip.member(&it.node));
+        holders
+            .filter(|it| it.state.is_live() && it.fixed.is_some_and(|it| !knows_v12(it)))
+            .any(|it| self.now.since(it.since) < self.ctx.config.recovery)
     }
 
     fn send_volumes(

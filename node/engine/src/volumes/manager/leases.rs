@@ -42,8 +42,29 @@ struct Rules {
 }
 
 impl Manager<'_> {
+    /// Announces a new volume only once its record is stored. After a crash, the data would otherwise count as lost.
+    pub(super) fn confirm_durably(&mut self, users: &VolumeUsers) {
+        let unborn = |it: &Self| {
+            it.volumes
+                .local
+                .all
+                .values()
+                .filter(|it| it.record.is_unborn)
+                .count()
+        };
+        let (before, first) = (unborn(self), self.ctx.fx.now.len());
+        self.confirm_volumes(users);
+        if unborn(self) > before {
+            let fx = &mut *self.ctx.fx;
+            fx.after.extend(
+                fx.now
+                    .extract_if(first.., |it| matches!(it, Effect::Send { .. })),
+            );
+        }
+    }
+
     /// Requests the confirmations that are due, and stops the tasks of volumes without a lease.
-    pub(super) fn confirm_volumes(&mut self, users: &VolumeUsers) {
+    fn confirm_volumes(&mut self, users: &VolumeUsers) {
         let (volumes, starting) = self.volumes_to_confirm();
         if volumes.is_empty() {
             return self.volumes.quorum.confirmations.clear();
