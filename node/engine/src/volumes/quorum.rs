@@ -113,10 +113,11 @@ impl<'a> Voters<'a> {
     /// Whether a majority has answered requests that were sent at `since` or later.
     pub(crate) fn have_voted(&self, votes: &BTreeMap<NodeId, Time>, since: Time) -> bool {
         let agrees = |it: &&Member<'_>| {
-            // A member on a metered link counts as live long after a partition has begun.
+            // A member on a slow link counts as live long after a partition has begun.
             let is_heard =
                 it.linked || it.node == self.gossip.me() || !self.gossip.is_metered(&it.node);
-            (self.is_implied(it) && is_heard) || votes.get(&it.node).is_some_and(|at| *at >= since)
+            (self.is_implied(it) && it.state == MemberState::Alive && is_heard)
+                || votes.get(&it.node).is_some_and(|at| *at >= since)
         };
         self.is_pair() || self.others.iter().filter(agrees).count() >= self.majority()
     }

@@ -46,6 +46,17 @@ impl Owner {
             .filter(|old| !old.is_updating() && old.spec.transition_to(spec) == Transition::Keep)
     }
 
+    /// The unfinished update that another one undoes, so that it only restarts the version before.
+    fn reverted(&self, spec: &JobSpec) -> Option<&Job> {
+        let update = self
+            .jobs
+            .get(&spec.replaces?)
+            .filter(|it| it.is_updating())?;
+        let old = self.jobs.get(&update.spec.replaces?)?;
+        (old.spec.transition_to(spec) == Transition::Keep && old.wanted() != spec.count)
+            .then_some(update)
+    }
+
     pub(in crate::owner) fn takes_orders(&self, job: &Job, ctx: &Ctx<'_>) -> bool {
         is_service(&job.spec)
             && !job.spec.batch.needs_host()
@@ -58,9 +69,10 @@ impl Owner {
         let (id, count) = match command {
             Command::Stop(Target::Job(id)) | Command::Start(id) => (id, None),
             Command::Scale { job, count } => (job, Some(*count)),
-            Command::Submit(spec) => self
-                .restarted(spec)
-                .map(|old| (&old.id, Some(spec.count).filter(|it| *it != old.wanted())))?,
+            Command::Submit(spec) => match self.restarted(spec) {
+                Some(old) => (&old.id, Some(spec.count).filter(|it| *it != old.wanted())),
+                None => (&self.reverted(spec)?.id, Some(spec.count)),
+            },
             _ => return None,
         };
         let job = self
@@ -92,7 +104,9 @@ impl Owner {
     pub(in crate::owner) fn after_commands(&self, job: &Job, ctx: &Ctx<'_>) -> Time {
         let orders = self.declarations().orders(job.service());
         let last = orders.map_or(job.submitted, |it| it.last().max(job.submitted));
-        cluster_date(ctx).max(last + Duration::from_micros(1))
+        // Two owners must not choose the same time, or both of their starts would be the last.
+        let rank = job.owners.iter().filter(|it| **it < ctx.me).count() as u64;
+        cluster_date(ctx).max(last + Duration::from_micros(1)) + Duration::from_micros(rank)
     }
 
     pub(crate) fn record_orders(&mut self, orders: Orders, ctx: &mut Ctx<'_>) {
