@@ -373,6 +373,21 @@ fn an_owner_that_has_lost_its_disk_does_not_repeat_the_last_run() {
 }
 
 #[test]
+fn the_next_owner_repeats_no_run_of_a_schedule_that_changed_after_a_clock_step() {
+    let (mut world, nodes) = cluster(21, 3);
+    nodes.iter().for_each(|it| world.set_clock(*it, 600));
+    world.run_for(20 * SECOND);
+    apply(&mut world, nodes[0], &[every_minute("1")]);
+    assert!(world.run_until(70 * SECOND, |world| !world.starts.is_empty()));
+    apply(&mut world, nodes[0], &[every_minute("2")]);
+    world.kill(state(&world, nodes[0]).0.actor, true);
+    world.run_for(40 * SECOND);
+    assert_eq!(world.starts.len(), 1);
+    world.run_for(30 * SECOND);
+    assert_eq!(world.starts.len(), 2);
+}
+
+#[test]
 fn a_rebuilt_schedule_catches_up_on_the_run_that_it_missed() {
     let (mut world, nodes) = cluster(16, 4);
     apply(&mut world, nodes[0], &[every_minute("1")]);

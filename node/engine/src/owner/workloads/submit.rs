@@ -175,6 +175,8 @@ impl Owner {
         let waits = is_scheduled || job.spec.replaces.is_some();
         if is_scheduled {
             job.planned = job.planned.max(cluster_date(ctx).as_micros() / 1_000_000);
+            // The other owners cannot rely on the time of submission, which is from this node's clock.
+            job.update.withdrawn = u32::try_from(job.planned / 60).unwrap_or(0);
         }
         ctx.fx.saves.push(saved::save_job(&job));
         ctx.fx.after.push(Effect::Confirm(id));
