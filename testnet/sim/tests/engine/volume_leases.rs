@@ -225,6 +225,29 @@ fn an_earlier_directory_waits_for_the_user() {
 }
 
 #[test]
+fn copies_resume_soon_after_a_failure_that_is_reported_once() {
+    let mut db = Database::on(3, database());
+    for (fails, seconds) in [(true, 15), (false, 7)] {
+        db.world
+            .machines
+            .get_mut(&db.home)
+            .unwrap()
+            .volumes
+            .fails_copies = fails;
+        assert_eq!(db.writers_after(seconds), [db.home]);
+    }
+    let newest = db
+        .world
+        .engine(db.home)
+        .unwrap()
+        .volume_copies()
+        .map(|it| it.taken)
+        .max();
+    assert!(db.world.now().since(newest.unwrap()) < 7 * SECOND);
+    assert_eq!(db.events(EventKind::VolumeNotCopied), db.rest.len());
+}
+
+#[test]
 fn a_failed_holder_delays_no_other() {
     let mut db = Database::on(3, database());
     // No gossip notices this, because the other holder vouches for both.

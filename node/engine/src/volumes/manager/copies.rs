@@ -133,6 +133,19 @@ impl Volumes {
         (to.into_iter().collect(), is_whole)
     }
 
+    /// A failed copy is retried after its interval. A slow failure waits longer, because it delays the other holders.
+    fn retry_delay(&self, volume: &str, took: Duration) -> Duration {
+        let every = self
+            .groups()
+            .iter()
+            .find(|it| it.volumes.iter().any(|name| name == volume))
+            .map(|it| it.every);
+        every
+            .unwrap_or(RETRY_DELAY)
+            .max(took)
+            .clamp(FINAL_COPY_DELAY, RETRY_DELAY)
+    }
+
     /// Why a group has no current copies, if that is known.
     pub(crate) fn copy_problem(&self, group: &Group, gossip: &Gossip) -> Option<String> {
         let has_target = !nodes::holders(group.need(), gossip).is_empty();
@@ -334,27 +347,35 @@ impl Manager<'_> {
         };
         let (taken, is_final) = (sending.taken, sending.is_final);
         let has_failed = sending.has_failed;
+        let (is_cancelled, took, targets) = (
+            sending.cancelled.is_some(),
+            now.since(sending.begun),
+            sending.to.clone(),
+        );
+        let names: Vec<String> = sending.terms.keys().cloned().collect();
         // A cancellation is not the fault of the holder.
-        let delay = if sending.cancelled.is_some() {
+        let delay = if is_cancelled {
             FINAL_COPY_DELAY
         } else {
-            RETRY_DELAY
+            self.volumes.retry_delay(volume, took)
         };
-        let names: Vec<String> = sending.terms.keys().cloned().collect();
-        let problem = result.as_ref().err();
+        let (problem, mut is_repeated) = (result.as_ref().err(), false);
         for name in &names {
             if !self.volumes.local.is_home(name) {
                 continue;
             }
             self.update(name, |volume| {
                 if let Some(problem) = problem {
-                    volume.error = Some(format!("the copy to {host} failed: {problem}"));
-                    volume.failed_holders.insert(to, now + delay);
+                    let previous = volume
+                        .error
+                        .replace(format!("the copy to {host} failed: {problem}"));
+                    is_repeated = volume.failed_holders.insert(to, now + delay).is_some()
+                        && previous.is_some_and(|it| it.ends_with(problem));
                     return;
                 }
                 volume
                     .failed_holders
-                    .retain(|node, retry| *node != to && now < *retry);
+                    .retain(|node, retry| *node != to && (now < *retry || targets.contains(node)));
                 volume.record.has_diverged = false;
                 volume.is_urgent = false;
                 volume
@@ -365,7 +386,7 @@ impl Manager<'_> {
                 }
             });
         }
-        if let Some(problem) = problem {
+        if let Some(problem) = problem.filter(|_| !is_repeated) {
             let detail = format!("cannot copy volume {}: {problem}", names.join(", "));
             self.report(EventKind::VolumeNotCopied, to, detail);
         }
