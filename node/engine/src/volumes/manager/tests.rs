@@ -26,13 +26,21 @@ impl OwnedJobs for BTreeMap<JobId, Job> {
 
 /// Handles one input and the maintenance after it. Returns the operations on data.
 fn step(node: &mut Shared, input: impl FnOnce(&mut Manager<'_>)) -> Vec<VolumeEffect> {
+    step_at(node, at(2), input)
+}
+
+fn step_at(
+    node: &mut Shared,
+    now: Time,
+    input: impl FnOnce(&mut Manager<'_>),
+) -> Vec<VolumeEffect> {
     let mut manager = Manager {
-        now: at(2),
+        now,
         gossip: &node.gossip,
         volumes: &mut node.volumes,
         host: &mut Host::default(),
         owner: &mut BTreeMap::new(),
-        ctx: context!(node, at(2), &mut node.fx, ()),
+        ctx: context!(node, now, &mut node.fx, ()),
         touched: &mut false,
     };
     input(&mut manager);
@@ -131,6 +139,22 @@ fn a_promotion_that_loses_a_race_is_discarded() {
         [VolumeEffect::Clear { aside: None, .. }]
     ));
     assert_eq!(node.volumes.home("db"), Some(peer));
+}
+
+#[test]
+fn an_unpacked_copy_without_the_final_vote_is_discarded() {
+    let mut node = Shared::new();
+    assert!(fail_over(&mut node, A));
+    let after = |seconds| at(2) + Duration::from_secs(seconds);
+    assert!(step_at(&mut node, after(1), |it| it.volume_unpacked("db", None)).is_empty());
+    step_at(&mut node, after(10), |it| it.continue_failovers());
+    assert!(node.volumes.copies.promotion("db").is_some());
+    let effects = step_at(&mut node, after(11), |it| it.continue_failovers());
+    assert!(matches!(
+        effects[..],
+        [VolumeEffect::Clear { aside: None, .. }]
+    ));
+    assert_eq!(node.volumes.home("db"), Some(A));
 }
 
 #[test]
