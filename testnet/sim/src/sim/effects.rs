@@ -15,20 +15,14 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl World {
     pub(super) fn carry_out(&mut self, at: u32, fx: Effects) {
-        self.act(at, fx.now);
-        let machine = self.machines.at_mut(at);
-        if machine.is_up() {
+        let leaves = fx.now.iter().any(|it| matches!(it, Effect::Left));
+        if leaves {
+            // The daemon writes its state and publishes its last events before it exits.
             self.save(at, fx.saves, fx.after);
+            self.act(at, fx.now);
         } else {
-            // The daemon has left, and has written its state and published its last events before it exited.
-            machine
-                .disk
-                .write(fx.saves.into_iter().map(|save| (save.key, save.value)));
-            let events = fx
-                .after
-                .into_iter()
-                .filter(|it| matches!(it, Effect::Event(_)));
-            self.act(at, events.collect());
+            self.act(at, fx.now);
+            self.save(at, fx.saves, fx.after);
         }
     }
 
