@@ -1,5 +1,6 @@
 //! Plays histories. A seed fixes the faults and the commands, but not their timing.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -67,6 +68,7 @@ struct History {
     lab: Lab,
     rng: ChaCha12Rng,
     periods: Vec<Period>,
+    wiped_rows: BTreeSet<usize>,
     report: Report,
 }
 
@@ -106,6 +108,7 @@ pub(super) async fn play_all(
             lab,
             rng,
             periods: Vec::new(),
+            wiped_rows: BTreeSet::new(),
             report: Report {
                 seed,
                 nodes,
@@ -154,7 +157,7 @@ impl History {
         };
         let model = user.model.take();
         found.extend(unsettled);
-        found.extend(judge::data(&self.lab, &writes).await);
+        found.extend(judge::data(&self.lab, &writes, &self.wiped_rows).await);
         found.extend(judge::past(&self.lab, &model, &self.periods));
         self.report.excused = judge::excuse(&user.access, &mut found, &self.periods).await;
         (
@@ -175,6 +178,10 @@ impl History {
         let name = format!("{fault:?}@n{victim}").to_lowercase();
         log(&format!("fault {name}"));
         self.report.faults.push(name);
+        if fault == Fault::Wipe {
+            self.wiped_rows
+                .extend(judge::reported_rows(lab, victim).await);
+        }
         fault.inject(lab, victim, rng).await?;
         let entries: Vec<_> = (0..lab.access.admins())
             .filter(|at| *at != victim || fault.leaves_daemon())

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::app::{ROWS, instances, journal, true_time};
 use super::faults::Fault;
 use super::lab::{Access, Lab};
+use super::machine::Machine;
 use super::observers::Write;
 use super::user::{BATCH_TASKS, COPY_INTERVAL, Model};
 
@@ -151,8 +152,36 @@ fn numbers(text: &str) -> BTreeSet<usize> {
     text.split_whitespace().flat_map(str::parse).collect()
 }
 
-/// Compares the database and the nodes' disks with the acknowledged writes.
-pub(super) async fn data(lab: &Lab, writes: &[Write]) -> Violations {
+/// The rows in the volumes of a machine whose names have this prefix.
+fn stored_rows(machine: &Machine, prefix: &str) -> BTreeSet<usize> {
+    let volumes = fs::read_dir(machine.dir().join("volumes"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    volumes
+        .filter(|it| it.file_name().to_string_lossy().starts_with(prefix))
+        .flat_map(|it| fs::read_to_string(it.path().join(ROWS)))
+        .flat_map(|it| numbers(&it))
+        .collect()
+}
+
+/// The rows that a node has set aside, provided that `status` reports them.
+pub(super) async fn reported_rows(lab: &Lab, at: usize) -> BTreeSet<usize> {
+    let mut rows = stored_rows(&lab.machines[at], "data.");
+    if !rows.is_empty()
+        && !problems(&lab.access, at)
+            .await
+            .iter()
+            .any(|it| it.contains(DIVERGENCE))
+    {
+        rows.clear();
+    }
+    rows
+}
+
+/// Compares the database and the nodes' disks with the acknowledged writes. `wiped` has the [`reported_rows`] of the
+/// disks that the history has erased.
+pub(super) async fn data(lab: &Lab, writes: &[Write], wiped: &BTreeSet<usize>) -> Violations {
     let Some(rows) = lab.access.get(0, "db", "/all", 5).await else {
         return [(
             "unreadable".into(),
@@ -160,22 +189,18 @@ pub(super) async fn data(lab: &Lab, writes: &[Write]) -> Violations {
         )]
         .into();
     };
-    let volumes = lab
+    let on_disks: BTreeSet<_> = lab
         .machines
         .iter()
-        .flat_map(|it| fs::read_dir(it.dir().join("volumes")))
-        .flatten()
-        .flatten();
-    let on_disks = numbers(
-        &volumes
-            .flat_map(|it| fs::read_to_string(it.path().join(ROWS)))
-            .collect::<String>(),
-    );
+        .flat_map(|it| stored_rows(it, ""))
+        .collect();
     let losses = long_losses(writes, &numbers(&rows))
         .into_iter()
         .map(|lost| {
             let kind = if lost.iter().all(|it| on_disks.contains(&it.number)) {
                 "writes-set-aside"
+            } else if lost.iter().all(|it| wiped.contains(&it.number)) {
+                "writes-set-aside-then-wiped"
             } else {
                 "writes-destroyed"
             };
@@ -256,6 +281,7 @@ pub(super) async fn excuse(
         .any(|it| matches!(it.0, Fault::Wipe | Fault::Damage));
     let is_excused = |kind: &String, _: &mut String| match &**kind {
         "diverged" | "writes-set-aside" => access.count() == 2 && reports(DIVERGENCE),
+        "writes-set-aside-then-wiped" => access.count() == 2,
         "missing:solo" => has_lost_disk && reports(LOST_GRANTORS),
         _ => false,
     };
