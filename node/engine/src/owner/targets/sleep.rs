@@ -19,7 +19,7 @@ impl Supervision {
         });
         let is_busy = meters.active().map(|(.., rates)| rates.used).sum::<f64>() >= BUSY;
         let is_up = job.placed().any(|(_, task)| task.ready_since.is_some());
-        if has_traffic || is_busy || !is_up || !may_sleep || job.is_asleep() {
+        if has_traffic || is_busy || !is_up || !may_sleep || job.wanted() == 0 {
             self.idle_since = None;
             return None;
         }
