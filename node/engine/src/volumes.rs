@@ -11,6 +11,7 @@ pub(crate) mod quorum;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_gossip::Gossip;
 use starling_wire::jobs::JobMessage;
 use starling_wire::volumes::MAX_HOMES;
 use starling_wire::volumes::MAX_NAME;
@@ -283,6 +284,13 @@ impl Volumes {
             "the newest reachable copy will be restored".to_owned()
         };
         Some(format!("{}; {remedy}", fault.text()))
+    }
+
+    /// Whether the home of a volume is another node with the name of this one.
+    pub(crate) fn is_on_namesake(&self, volume: &str, gossip: &Gossip) -> bool {
+        self.get(volume).is_some_and(|it| {
+            it.host == gossip.my_fixed().name && it.node.is_some_and(|it| it != gossip.me())
+        })
     }
 
     /// The first volume of a job that is unavailable on this node, and the reason.

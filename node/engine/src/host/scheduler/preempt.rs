@@ -28,10 +28,14 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of jobs that are remembered as waiting for a volume.
 const MAX_UNSTARTABLE: usize = 256;
 
+fn is_unusable(volume: &str, ctx: &Ctx<'_>) -> bool {
+    ctx.volumes.unavailable(volume).is_some() || ctx.volumes.is_on_namesake(volume, ctx.gossip)
+}
+
 impl Host {
     /// Remembers a job whose volume is unavailable. Its holds do not name the volume.
-    pub(super) fn note_unstartable(&mut self, job: JobId, spec: &JobSpec, ctx: &Ctx<'_>) {
-        if let Some((volume, _)) = ctx.volumes.unavailable_for(spec) {
+    pub(crate) fn note_unstartable(&mut self, job: JobId, spec: &JobSpec, ctx: &Ctx<'_>) {
+        if let Some(volume) = spec.kept_volumes().find(|it| is_unusable(it, ctx)) {
             let jobs = &mut self.scheduler.unstartable;
             jobs.retain(|it| it.0 != job);
             jobs.push_front((job, volume.to_owned()));
@@ -44,7 +48,7 @@ impl Host {
         self.scheduler
             .unstartable
             .iter()
-            .any(|it| it.0 == job && ctx.volumes.unavailable(&it.1).is_some())
+            .any(|it| it.0 == job && is_unusable(&it.1, ctx))
     }
 
     /// The number of tasks that are stopped with one: the size of its gang, or 1.

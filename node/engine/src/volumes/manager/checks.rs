@@ -164,6 +164,9 @@ impl Manager<'_> {
                 }
             };
             let (_, host, mut ctx) = self.split();
+            if refusal.is_some() {
+                host.note_unstartable(task.job, &spec, &ctx);
+            }
             host.release_start(task, refusal, &mut ctx);
         }
         !started.is_empty()
@@ -179,12 +182,7 @@ impl Manager<'_> {
         }
         // A job that names its node is not bound to a home, but the name may now belong to an empty machine.
         let host = &self.gossip.my_fixed().name;
-        if spec.volume_copies.contains_key(name)
-            && self
-                .volumes
-                .get(name)
-                .is_some_and(|it| it.host == *host && it.node.is_some_and(|it| it != self.ctx.me))
-        {
+        if spec.volume_copies.contains_key(name) && self.volumes.is_on_namesake(name, self.gossip) {
             return Gate::Refuse(format!(
                 "its volume {name} was on an earlier node named {host}; restore a copy with `starling volume promote {name} {host}`, or use this node's data with `starling volume adopt {name} {host}`"
             ));
