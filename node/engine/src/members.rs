@@ -196,6 +196,12 @@ impl Members {
         })
     }
 
+    pub(crate) fn was_dead(&self, node: &NodeId) -> bool {
+        self.rows
+            .get(node)
+            .is_some_and(|it| it.gone.is_some() && !it.has_left)
+    }
+
     /// All members, including this node.
     pub(crate) fn all<'a>(&'a self, gossip: &'a Gossip) -> impl Iterator<Item = Member<'a>> {
         gossip.members().chain(self.unseen(gossip))

@@ -42,15 +42,17 @@ impl Removals {
 }
 
 impl Engine {
-    /// The members that this node has not seen since its start, although it has had time to find them.
+    /// The members that this node has not seen since its start, if they were dead before or it has had time to find them.
     #[doc(hidden)]
     pub fn missing_members(&self) -> impl Iterator<Item = Member<'_>> {
         let unseen: Vec<_> = self.members.unseen(&self.gossip).collect();
         let is_linked = unseen.len() + self.gossip.member_count() <= self.config.gossip.link_limit;
         let has_searched = is_linked || self.gossip.is_complete();
-        unseen
-            .into_iter()
-            .filter(move |it| has_searched && self.gossip.now().since(it.since) >= DISCOVERY_TIME)
+        unseen.into_iter().filter(move |it| {
+            has_searched
+                && (self.members.was_dead(&it.node)
+                    || self.gossip.now().since(it.since) >= DISCOVERY_TIME)
+        })
     }
 
     /// The name of a member, also if it is missing.

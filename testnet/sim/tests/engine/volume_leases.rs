@@ -144,6 +144,23 @@ fn members_that_have_shut_down_neither_stop_the_home_nor_replace_it_unseen() {
 }
 
 #[test]
+fn a_restart_does_not_hide_a_dead_member() {
+    let (mut world, nodes) = cluster(0, 3);
+    world.unplug(nodes[2]);
+    world.run_for(30 * SECOND);
+    world.kill(nodes[0], false);
+    world.boot(nodes[0]);
+    assert!(
+        world
+            .engine(nodes[0])
+            .unwrap()
+            .missing_members()
+            .map(|it| it.node)
+            .eq([nodes[2]])
+    );
+}
+
+#[test]
 fn a_home_that_boots_alone_lists_the_missing_members_and_waits_for_the_user() {
     let mut db = Database::on(3, database());
     db.world
