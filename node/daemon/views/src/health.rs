@@ -19,6 +19,8 @@ const RECOVERY_MARGIN: Duration = Duration::from_secs(10);
 const START_GRACE: Duration = Duration::from_secs(120);
 /// Time in which a new version gets a node and a lease.
 const PLACEMENT_GRACE: Duration = Duration::from_secs(3);
+/// How long the new task of an update may run while no replica is ready.
+const UPDATE_GRACE: Duration = Duration::from_secs(10);
 /// Time in which a restarted owner learns which tasks are ready.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// How long a scheduled run may wait, or cause later ones to be skipped, before the schedule counts as blocked.
@@ -61,6 +63,14 @@ pub(crate) fn of(engine: &Engine, job: &Job, summary: &JobSummary, dates: Dates)
         {
             let reason = "the cluster is too large for `each-node`, so some nodes may have no task; set `count` instead";
             (JobCondition::Degraded, Some(reason.to_owned()))
+        }
+        JobCondition::Down if tasks.lacks_reports() => {
+            let owner = views::node_ref(engine, &job.actor);
+            let reason = format!(
+                "the state of its tasks is unknown, because its owner {} is restarting or does not respond",
+                owner.label()
+            );
+            (JobCondition::Degraded, Some(reason))
         }
         _ => (state, reason),
     };
@@ -160,7 +170,11 @@ impl<'a> Tasks<'a> {
             return (JobCondition::CrashLooping, Some(reason));
         }
         let trouble = (ready < wanted)
-            .then(|| self.trouble().or_else(|| self.stall()))
+            .then(|| {
+                self.trouble()
+                    .or_else(|| self.stall())
+                    .or_else(|| self.outage(ready))
+            })
             .flatten();
         match (update, trouble) {
             (Some(update), trouble) if ready > 0 || trouble.is_none() => {
@@ -177,6 +191,21 @@ impl<'a> Tasks<'a> {
                 None => (JobCondition::Healthy, None),
             },
         }
+    }
+
+    /// Only the acting owner knows the tasks, and after its restart only when their hosts have reported.
+    fn lacks_reports(self) -> bool {
+        let started = self.engine.started();
+        self.job.actor != self.engine.gossip().me()
+            || (self.job.submitted < started && self.now().since(started) < REPORT_DELAY)
+    }
+
+    /// Why an update has long been without a ready replica of either version.
+    fn outage(self, ready: u32) -> Option<String> {
+        let is_late =
+            |task: &Task| task.state == TaskState::Running && self.uptime(task) > UPDATE_GRACE;
+        let (index, task) = self.missing().find(|it| is_late(it.1))?;
+        (ready == 0 && self.job.is_updating()).then(|| self.describe(index, task))
     }
 
     /// Why no task of either version runs or is being started, unless the service is new or is waking.
@@ -208,7 +237,8 @@ impl<'a> Tasks<'a> {
         } else {
             START_GRACE
         };
-        blocker.or_else(|| self.cause().filter(|_| age > grace))
+        let was_down = self.previous().is_some_and(Self::has_lost_replica);
+        blocker.or_else(|| self.cause().filter(|_| was_down || age > grace))
     }
 
     /// The version that is being replaced.
@@ -415,135 +445,4 @@ impl<'a> Tasks<'a> {
 }
 
 #[cfg(test)]
-mod tests {
-    use starling_placement::{Capability, Resources};
-    use starling_sim::sim::{Options, World};
-    use starling_wire::{JobSpec, Schedule};
-
-    use super::*;
-
-    #[test]
-    fn a_schedule_is_degraded_while_a_run_blocks_later_ones() {
-        for (runtime_ms, condition) in [
-            ("1000", JobCondition::Scheduled),
-            ("3600000", JobCondition::Degraded),
-        ] {
-            let mut world = World::new(0, Options::new(1));
-            let node = world.nodes()[0];
-            let spec = JobSpec {
-                name: "backup".into(),
-                command: ["sim", runtime_ms, "0"].map(Into::into).into(),
-                count: 1,
-                attempts: 1,
-                need: Resources {
-                    cpu: 100,
-                    ..Resources::default()
-                },
-                schedule: Some(Box::new(Schedule {
-                    pattern: "* * * * *".into(),
-                    time_zone: "UTC".into(),
-                    late_ms: 30_000,
-                    overlap: Overlap::Skip,
-                    ..Schedule::default()
-                })),
-                ..JobSpec::default()
-            };
-            world.run_for(Duration::from_secs(10));
-            let id = world.submit(node, spec).unwrap();
-            world.run_for(RUN_GRACE * 2);
-            let engine = world.engine(node).unwrap();
-            assert_eq!(
-                schedule(engine, engine.job(id).unwrap(), Dates::default()).0,
-                condition
-            );
-        }
-    }
-
-    #[test]
-    fn an_update_does_not_hide_the_loss_of_the_only_replica() {
-        let mut options = Options::new(3);
-        options.config.lease = Duration::from_secs(20);
-        let mut world = World::new(0, options);
-        let nodes = world.nodes();
-        world.run_for(Duration::from_secs(10));
-        let mut spec = JobSpec {
-            name: "solo".into(),
-            command: ["sim", "3600000", "0"].map(Into::into).into(),
-            count: 1,
-            attempts: 1,
-            need: Resources {
-                cpu: 100,
-                ..Resources::default()
-            },
-            restart: Restart::Always,
-            partition: Partition::Stop,
-            ..JobSpec::default()
-        };
-        let old = world.submit(nodes[0], spec.clone()).unwrap();
-        world.run_for(Duration::from_secs(10));
-        world.unplug(world.job(nodes[0], old).unwrap().tasks[0].node.unwrap());
-        world.run_for(Duration::from_secs(3));
-        let owner = world.actor(old).unwrap();
-        spec.replaces = Some(old);
-        let new = world.submit(owner, spec).unwrap();
-        let mut condition_after = |seconds| {
-            world.run_for(Duration::from_secs(seconds));
-            let engine = world.engine(owner).unwrap();
-            views::summary(engine, engine.job(new).unwrap(), Dates::default())
-                .health
-                .unwrap()
-                .state
-        };
-        assert_eq!(condition_after(4), JobCondition::Down);
-        assert_eq!(condition_after(120), JobCondition::Healthy);
-    }
-
-    #[test]
-    fn jobs_on_each_node_are_degraded_once_the_cluster_outgrows_a_view() {
-        let mut options = Options::new(30);
-        let gossip = &mut options.config.gossip;
-        (gossip.view_limit, gossip.link_limit, gossip.ring_links) = (24, 12, 4);
-        let Capability { label, value, .. } = Capability::SHARING;
-        for machine in &mut options.machines {
-            machine.labels.push((label.into(), value.into()));
-        }
-        let mut world = World::new(0, options);
-        let nodes = world.nodes();
-        world.cut(&nodes[..10], &nodes[10..]);
-        world.run_for(Duration::from_secs(30));
-
-        let spec = |name: &str| JobSpec {
-            name: name.into(),
-            command: ["sim", "3600000", "0"].map(Into::into).into(),
-            count: 1,
-            attempts: 1,
-            need: Resources {
-                cpu: 100,
-                ..Resources::default()
-            },
-            ..JobSpec::default()
-        };
-        let (mut agent, mut backup, mut web) = (spec("agent"), spec("backup"), spec("web"));
-        (agent.restart, agent.sharing.each_node) = (Restart::Always, true);
-        web.restart = Restart::Always;
-        backup.schedule = Some(Box::new(Schedule {
-            pattern: "0 3 * * *".into(),
-            time_zone: "UTC".into(),
-            late_ms: 30_000,
-            each_node: true,
-            ..Schedule::default()
-        }));
-        let jobs = [agent, backup, web].map(|spec| world.submit(nodes[0], spec).unwrap());
-        let conditions = |world: &mut World| {
-            world.run_for(Duration::from_secs(120));
-            let engine = world.engine(nodes[0]).unwrap();
-            jobs.map(|id| {
-                let summary = views::summary(engine, engine.job(id).unwrap(), Dates::default());
-                summary.health.unwrap().state.to_string()
-            })
-        };
-        assert_eq!(conditions(&mut world), ["healthy", "scheduled", "healthy"]);
-        world.heal();
-        assert_eq!(conditions(&mut world), ["degraded", "degraded", "healthy"]);
-    }
-}
+mod tests;

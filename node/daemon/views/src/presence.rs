@@ -86,11 +86,20 @@ pub(crate) fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> 
                         .volume_copies()
                         .filter(|it| it.volume == home.volume && it.is_of(home))
                 });
-            let note = match job.spec.volume_copies.contains_key(volume)
-                && !copies.any(|it| is_live(&it.node))
-            {
-                true => "; no reachable node has an intact copy",
-                false => "",
+            let note = match job.spec.volume_copies.get(volume) {
+                Some(_) if !copies.any(|it| is_live(&it.node)) => {
+                    "; no reachable node has an intact copy".to_owned()
+                }
+                Some(policy)
+                    if policy
+                        .lost_after_ms
+                        .is_some_and(|ms| downtime / 2 > Duration::from_millis(ms)) =>
+                {
+                    format!(
+                        "; the failover is overdue, so if {name} is switched off, run `starling volume promote {volume}`"
+                    )
+                }
+                _ => String::new(),
             };
             let downtime = span(downtime);
             return Some(format!(
