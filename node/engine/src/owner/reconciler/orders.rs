@@ -73,6 +73,12 @@ impl Owner {
                 Some(old) => (&old.id, Some(spec.count).filter(|it| *it != old.wanted())),
                 None => (&self.reverted(spec)?.id, Some(spec.count)),
             },
+            Command::CancelUpdate(id) => {
+                // The row may have the update's count.
+                let update = self.jobs.get(id).filter(|it| it.is_updating())?;
+                let before = self.jobs.get(&update.spec.replaces?)?.wanted();
+                (id, Some((before != update.wanted()).then_some(before)?))
+            }
             _ => return None,
         };
         let job = self
