@@ -203,3 +203,26 @@ fn jobs_on_each_node_are_degraded_once_the_cluster_outgrows_a_view() {
     world.heal();
     assert_eq!(conditions(&mut world), ["degraded", "degraded", "healthy"]);
 }
+
+#[test]
+fn an_owner_that_was_paused_learns_at_once_that_the_replica_has_ended() {
+    for (seed, seconds) in (0..).zip(30..40) {
+        let mut world = World::new(seed, Options::new(2));
+        let owner = world.nodes()[0];
+        world.run_for(10 * SECOND);
+        let id = world.submit(owner, solo()).unwrap();
+        world.run_for(10 * SECOND);
+        let epoch = |world: &World| world.job(owner, id).unwrap().tasks[0].epoch;
+        let before = epoch(&world);
+        world.pause(owner, seconds * SECOND);
+        // The link has timed out, so the owner's first messages are lost.
+        world.cut(&[owner], &world.nodes()[1..]);
+        world.run_for(seconds * SECOND + SECOND / 10);
+        world.heal();
+        world.run_for(4 * SECOND);
+        assert!(
+            epoch(&world) != before || condition(&world, owner, id) != JobCondition::Healthy,
+            "seed {seed}"
+        );
+    }
+}

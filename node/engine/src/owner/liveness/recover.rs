@@ -185,12 +185,21 @@ impl Owner {
 
     /// Asks a node about its expected placements. Pending claims are excluded, because they get their own replies.
     pub(in crate::owner) fn audit(&self, node: NodeId, ctx: &mut Ctx<'_>) {
+        self.audit_jobs(node, |_| true, ctx);
+    }
+
+    pub(in crate::owner) fn audit_jobs(
+        &self,
+        node: NodeId,
+        includes: impl Fn(JobId) -> bool,
+        ctx: &mut Ctx<'_>,
+    ) {
         let claimed = self.scheduler.claims().tasks_at(node);
         let held: Vec<(TaskId, Epoch)> = self
             .scheduler
             .placements()
             .at(&node)
-            .filter(|id| !claimed.contains(id))
+            .filter(|id| includes(id.job) && !claimed.contains(id))
             .filter_map(|id| Some((id, self.jobs.task(id)?.epoch)))
             .collect();
         for chunk in held.chunks(MAX_TASKS) {

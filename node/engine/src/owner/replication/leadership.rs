@@ -14,6 +14,7 @@ use crate::invariant::{invariant, violated};
 use crate::job::{Job, Role, Takeover, TaskState};
 use crate::owner::Owner;
 use crate::owner::timers::Timer;
+use crate::replicas::is_service;
 use crate::saved;
 
 /// Maximum cluster size in which a new acting owner is announced to all members. In larger clusters only the tasks'
@@ -431,6 +432,12 @@ impl Owner {
             self.replication.send_head(node, id);
         }
         self.announce(&[id], ctx);
+        // The other owner may have received the end of a replica, which is not replicated.
+        if self.jobs.get(&id).is_some_and(|it| is_service(&it.spec)) {
+            for host in self.hosts_of(id) {
+                self.audit_jobs(host, |it| it == id, ctx);
+            }
+        }
     }
 
     /// Follows another owner that acts in a later term. Returns whether that owner may lack local changes.
