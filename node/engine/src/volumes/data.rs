@@ -177,6 +177,8 @@ pub(crate) struct LocalVolume {
     pub(crate) is_outdated: bool,
     /// A task has used the data since the daemon's start.
     pub(crate) was_written: bool,
+    /// When the last successful copy of this daemon began, in engine time.
+    pub(crate) copy_begun: Option<Time>,
 }
 
 impl LocalVolume {

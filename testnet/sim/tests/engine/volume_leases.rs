@@ -265,6 +265,31 @@ fn copies_resume_soon_after_a_failure_that_is_reported_once() {
 }
 
 #[test]
+fn copies_continue_and_become_overdue_after_the_clock_was_set_back() {
+    let mut db = Database::on(3, database());
+    db.world.set_clock(db.home, 3_600);
+    db.writers_after(20);
+    db.world.set_clock(db.home, 0);
+    db.writers_after(60);
+    let newest = db.world.machines[&db.rest[0]]
+        .volumes
+        .copies
+        .values()
+        .filter_map(|it| it.written)
+        .max();
+    assert!(db.world.now().since(newest.unwrap()) < 10 * SECOND);
+    let overdue = db.events(EventKind::VolumeCopyOverdue);
+    db.world
+        .machines
+        .get_mut(&db.home)
+        .unwrap()
+        .volumes
+        .fails_copies = true;
+    db.writers_after(40);
+    assert_eq!(db.events(EventKind::VolumeCopyOverdue), overdue + 1);
+}
+
+#[test]
 fn a_failed_holder_delays_no_other() {
     let mut db = Database::on(3, database());
     // No gossip notices this, because the other holder vouches for both.

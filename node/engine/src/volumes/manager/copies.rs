@@ -64,7 +64,12 @@ impl Volumes {
         now: Time,
     ) -> (BTreeSet<NodeId>, bool) {
         let date = gossip.date_at(now);
-        let is_recent = |taken: Time| taken > Time::ZERO && date.since(taken) < group.every;
+        let is_recent = |taken: Time| match taken > date {
+            true => self
+                .copy_age(group, now)
+                .is_some_and(|age| age < group.every),
+            false => taken > Time::ZERO && date.since(taken) < group.every,
+        };
         let is_current = |taken: Time| {
             self.members(group).all(|volume| {
                 let has_all = volume.record.copied.is_some_and(|copied| taken >= copied);
@@ -131,6 +136,11 @@ impl Volumes {
             to.clear();
         }
         (to.into_iter().collect(), is_whole)
+    }
+
+    /// The age of the last copy that this daemon made. The copy's own time is in the future if the clock was set back.
+    fn copy_age(&self, group: &Group, now: Time) -> Option<Duration> {
+        Some(now.since(self.members(group).map(|it| it.copy_begun).min()??))
     }
 
     /// A failed copy is retried after its interval. A slow failure waits longer, because it delays the other holders.
@@ -377,6 +387,7 @@ impl Manager<'_> {
                     .failed_holders
                     .retain(|node, retry| *node != to && (now < *retry || targets.contains(node)));
                 volume.record.has_diverged = false;
+                volume.copy_begun = Some(now - took);
                 volume.is_urgent = false;
                 volume
                     .error
@@ -428,8 +439,13 @@ impl Manager<'_> {
         let lacks_writes =
             |volume: &&LocalVolume| volume.record.copied.is_none_or(|at| newest < at);
         let written = self.volumes.members(group).filter(lacks_writes);
+        let age = self
+            .volumes
+            .copy_age(group, self.now)
+            .unwrap_or_else(|| self.now.since(self.host.started()));
+        let past = |at: Time| if at > date { date - age } else { at };
         let since = written
-            .map(|volume| volume.record.written.max(newest))
+            .map(|volume| past(volume.record.written).max(past(newest)))
             .min();
         let allowed = group.every + group.every.max(MIN_OVERDUE_DELAY);
         let late = since.filter(|since| date.since(*since) > allowed);
