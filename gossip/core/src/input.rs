@@ -12,6 +12,8 @@ use crate::{Gossip, Output};
 
 /// Size of the transport's frame header, in bytes.
 const PREFIX: usize = 4;
+/// A stall in which the peers may mark this node dead.
+const LONG_STALL: Duration = Duration::from_secs(1);
 
 impl Gossip {
     /// Runs before each input. Keeps time monotonic and detects stalls.
@@ -22,10 +24,19 @@ impl Gossip {
             if late > self.config.stall {
                 self.stalled(late);
             }
+            if late > LONG_STALL {
+                self.resumed = Some(now);
+            }
         }
         self.now = now;
         self.timers.advance(now);
         now
+    }
+
+    /// When the process last continued after a stall so long that its peers may have marked it dead.
+    #[doc(hidden)]
+    pub const fn resumed(&self) -> Option<Time> {
+        self.resumed
     }
 
     /// Runs after each input, and flushes the outputs that it caused.

@@ -103,6 +103,8 @@ pub struct Gossip {
     early: Vec<Arc<OpenObservation>>,
     /// Offset of the machine's clock from engine time, in seconds.
     clock_ahead: i64,
+    /// The end of the last long stall.
+    resumed: Option<Time>,
     clocks: Clocks,
     /// Factor by which the period is extended because partners are out of budget.
     exchange_backoff: u32,
@@ -177,6 +179,7 @@ impl Gossip {
             spread_until: now,
             early: Vec::new(),
             clock_ahead: 0,
+            resumed: None,
             clocks: Clocks::default(),
             config,
             signer,

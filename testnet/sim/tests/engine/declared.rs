@@ -388,6 +388,27 @@ fn the_next_owner_repeats_no_run_of_a_schedule_that_changed_after_a_clock_step()
 }
 
 #[test]
+fn an_owner_that_was_paused_repeats_no_run() {
+    let (mut world, nodes) = cluster(22, 3);
+    apply(&mut world, nodes[0], &[every_minute("1")]);
+    assert!(world.run_until(70 * SECOND, |world| !world.starts.is_empty()));
+    let owner = state(&world, nodes[0]).0.actor;
+    world.run_for(50 * SECOND);
+    // Its links time out, so no message waits for it.
+    world.cut(&[owner], &others(&nodes, &[owner]));
+    world.pause(owner, 25 * SECOND);
+    world.run_for(25 * SECOND);
+    world.heal();
+    world.run_for(20 * SECOND);
+    let submitted = world
+        .events
+        .iter()
+        .filter(|it| it.2.kind == EventKind::JobSubmitted);
+    assert_eq!(submitted.count(), 3);
+    assert_eq!(world.starts.values().flatten().count(), 2);
+}
+
+#[test]
 fn a_rebuilt_schedule_catches_up_on_the_run_that_it_missed() {
     let (mut world, nodes) = cluster(16, 4);
     apply(&mut world, nodes[0], &[every_minute("1")]);

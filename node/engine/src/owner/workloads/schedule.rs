@@ -85,7 +85,13 @@ impl Owner {
         let schedule = spec.schedule.as_ref()?;
         // A schedule from a later version may not parse here, and is left to another owner.
         let times = Times::of(schedule).ok()?;
-        let is_ready = job.durable && job.role.paused_until().is_none();
+        // Another owner may have started the run while this process was stalled.
+        let has_stalled = job.owners.len() > 1
+            && ctx
+                .gossip
+                .resumed()
+                .is_some_and(|at| ctx.now.since(at) < ctx.config.recovery);
+        let is_ready = job.durable && job.role.paused_until().is_none() && !has_stalled;
         let Some(date) = agreed_date(ctx).filter(|_| is_ready) else {
             return Some(RECHECK_DELAY);
         };
