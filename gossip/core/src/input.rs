@@ -33,7 +33,7 @@ impl Gossip {
         now
     }
 
-    /// When the process last continued after a stall so long that its peers may have marked it dead.
+    /// The end of the last stall in which peers may have marked this node dead.
     #[doc(hidden)]
     pub const fn resumed(&self) -> Option<Time> {
         self.resumed

@@ -59,6 +59,13 @@ impl Database {
             .count()
     }
 
+    fn age_of_copy(&self) -> Duration {
+        let copies = self.world.engine(self.home).unwrap().volume_copies();
+        self.world
+            .now()
+            .since(copies.map(|it| it.taken).max().unwrap())
+    }
+
     fn has_diverged(&self) -> bool {
         let mut names = self.world.machines[&self.home].volumes.disk.keys();
         names.any(|it| self.world.engine(self.home).unwrap().has_diverged(it))
@@ -253,14 +260,7 @@ fn copies_resume_soon_after_a_failure_that_is_reported_once() {
             .fails_copies = fails;
         assert_eq!(db.writers_after(seconds), [db.home]);
     }
-    let newest = db
-        .world
-        .engine(db.home)
-        .unwrap()
-        .volume_copies()
-        .map(|it| it.taken)
-        .max();
-    assert!(db.world.now().since(newest.unwrap()) < 7 * SECOND);
+    assert!(db.age_of_copy() < 7 * SECOND);
     assert_eq!(db.events(EventKind::VolumeNotCopied), db.rest.len());
 }
 
@@ -296,14 +296,7 @@ fn a_failed_holder_delays_no_other() {
     db.world.cut(&[db.home], &db.rest[..1]);
     for _ in 0..60 {
         assert_eq!(db.writers_after(1), [db.home]);
-        let newest = db
-            .world
-            .engine(db.home)
-            .unwrap()
-            .volume_copies()
-            .map(|it| it.taken)
-            .max();
-        assert!(db.world.now().since(newest.unwrap()) < 12 * SECOND);
+        assert!(db.age_of_copy() < 12 * SECOND);
     }
 }
 
