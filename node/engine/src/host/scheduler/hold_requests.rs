@@ -141,13 +141,15 @@ impl Host {
 
     /// The workers of a pool never finish, and leave only for a project that `reclaims` its share.
     fn possible_if(&self, demand: &Demand<'_>, reclaims: bool, ctx: &Ctx<'_>) -> u32 {
+        let required = self.required_neighbours(demand);
         let leaves = |task: &TaskId, held: &Allocation| {
             let is_service = self.jobs.spec(&task.job).is_some_and(|spec| {
                 spec.restart == Restart::Always
                     || (spec.priority() >= Priority::Service && !spec.sharing.gang)
             });
             let yields = reclaims && held.is_preemptible() && held.priority() == Priority::Batch;
-            !is_service || yields || is_displaced(held, demand.terms.priority, true)
+            !required.contains(task)
+                && (!is_service || yields || is_displaced(held, demand.terms.priority, true))
         };
         let capacity = self.unassigned_without(leaves, ctx);
         self.admit(demand, None, &capacity, MAX_TASKS_PER_HOLD, ctx)

@@ -92,6 +92,23 @@ impl Host {
         listed.collect()
     }
 
+    /// One task of each job that a demand must run near. Without them its claim would be refused.
+    pub(super) fn required_neighbours(&self, demand: &Demand<'_>) -> BTreeSet<TaskId> {
+        let oldest = |name: &String| {
+            let tasks = self.held.open().filter(|(task, held)| {
+                *held.stage() != Stage::Stopping
+                    && self
+                        .jobs
+                        .spec(&task.job)
+                        .is_some_and(|it| it.resolve_name(&it.name) == *name)
+            });
+            tasks
+                .min_by_key(|(_, held)| held.since)
+                .map(|(task, _)| *task)
+        };
+        demand.terms.near.iter().filter_map(oldest).collect()
+    }
+
     /// The cheapest victims among the selected allocations, such that `tasks` tasks fit behind the holds `ahead`.
     fn choose_victims(
         &self,
@@ -100,10 +117,10 @@ impl Host {
         is_victim: impl Fn(&TaskId, &Allocation) -> bool,
         ctx: &Ctx<'_>,
     ) -> Option<(Vec<TaskId>, Cost)> {
-        let candidates = self
-            .held
-            .open()
-            .filter(|(task, held)| held.is_preemptible() && is_victim(task, held));
+        let required = self.required_neighbours(demand);
+        let candidates = self.held.open().filter(|(task, held)| {
+            held.is_preemptible() && !required.contains(task) && is_victim(task, held)
+        });
         let (candidates, costs): (Vec<TaskId>, Vec<Cost>) = candidates
             .map(|(task, held)| (*task, self.cost(task, held, ctx.now)))
             .unzip();
