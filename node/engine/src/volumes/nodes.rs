@@ -66,6 +66,15 @@ pub(crate) fn holders(need: Need<'_>, gossip: &Gossip) -> Vec<NodeId> {
     tiers(Purpose::Copy, need, peers(gossip), |_| true, gossip).concat()
 }
 
+/// Like [`holders`], including the peers that are draining.
+pub(crate) fn holders_of_last_resort(need: Need<'_>, gossip: &Gossip) -> Vec<NodeId> {
+    let peers = peers(gossip).map(|mut member| {
+        member.load.draining = false;
+        member
+    });
+    tiers(Purpose::Copy, need, peers, |_| true, gossip).concat()
+}
+
 /// The peers to which a volume may be handed over. Full ones count only if all are full.
 pub(crate) fn homes(need: Need<'_>, gossip: &Gossip) -> Vec<NodeId> {
     let tiers = tiers(Purpose::Home, need, peers(gossip), |_| true, gossip);

@@ -102,6 +102,10 @@ impl Volumes {
         let draining = nodes::peers(gossip)
             .filter(|it| it.load.draining && !hands_over && holders.contains_key(&it.node));
         to.extend(draining.map(|it| it.node));
+        if to.is_empty() {
+            to = nodes::holders_of_last_resort(group.need(), gossip);
+            to.sort_by_key(|node| (Reverse(holders.get(node)), *node));
+        }
         if hands_over {
             let homes = nodes::homes(group.need(), gossip);
             to.sort_by_key(|node| !homes.contains(node));
@@ -158,8 +162,8 @@ impl Volumes {
 
     /// Why a group has no current copies, if that is known.
     pub(crate) fn copy_problem(&self, group: &Group, gossip: &Gossip) -> Option<String> {
-        let has_target = !nodes::holders(group.need(), gossip).is_empty();
-        let none = "no other node is reachable, accepts tasks and meets the job's constraints";
+        let has_target = !nodes::holders_of_last_resort(group.need(), gossip).is_empty();
+        let none = "no other node is reachable, can store a copy and meets the job's constraints";
         let error = self.members(group).find_map(|v| v.error.clone());
         (!has_target).then(|| none.to_owned()).or(error)
     }
