@@ -69,3 +69,12 @@ pub(crate) fn tasks_per_node(spec: &JobSpec, facts: &NodeFacts<'_>) -> u32 {
 pub(crate) fn start_key(stopped: JobId) -> String {
     format!("start-{stopped}")
 }
+
+/// Whether a job has a [`start_key`], and is not an update of such a job.
+pub(crate) fn is_start(spec: &JobSpec) -> bool {
+    spec.replaces.is_none()
+        && spec
+            .key
+            .strip_prefix("start-")
+            .is_some_and(|id| id.parse::<JobId>().is_ok())
+}

@@ -12,7 +12,7 @@ use crate::input::{Command, Target};
 use crate::job::{Job, JobState};
 use crate::owner::Owner;
 use crate::owner::workloads::cluster_date;
-use crate::replicas::is_service;
+use crate::replicas::{is_service, is_start};
 
 /// The unit of [`scale_version`]. After 13 years the versions only count the changes.
 const SCALE_UNIT: Duration = Duration::from_millis(100);
@@ -130,6 +130,32 @@ impl Owner {
             active.filter_map(|job| Some((job.id, self.declarations().orders(job.service())?)));
         for (id, orders) in ordered.collect::<Vec<_>>() {
             self.apply_orders(id, orders, ctx);
+        }
+        self.stop_repeated_starts(ctx);
+    }
+
+    /// Keeps the last of the jobs that start one stopped service. A node before protocol 11 writes no row for its start.
+    fn stop_repeated_starts(&mut self, ctx: &mut Ctx<'_>) {
+        let starts = self.jobs.values().filter(|job| {
+            job.state == JobState::Active && is_start(&job.spec) && self.takes_orders(job, ctx)
+        });
+        let mut starts: Vec<_> = starts
+            .map(|job| {
+                (
+                    (&job.spec.key, &job.spec.project, &job.spec.name),
+                    job.submitted,
+                    job.id,
+                )
+            })
+            .collect();
+        starts.sort_unstable();
+        let earlier = starts
+            .windows(2)
+            .filter(|pair| pair[0].0 == pair[1].0)
+            .map(|pair| pair[0].2);
+        for id in earlier.collect::<Vec<_>>() {
+            // It is active, so the stop is not refused.
+            let _ = self.stop_alone(Target::Job(id), ctx);
         }
     }
 
