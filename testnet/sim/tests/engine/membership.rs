@@ -351,3 +351,19 @@ fn an_idle_log_costs_a_few_bytes_a_second() {
     world.run_for(100 * SECOND);
     assert!((1..=3 * 8 * 100).contains(&bytes.get()), "{}", bytes.get());
 }
+
+#[test]
+fn a_job_survives_its_only_owner_soon_after_a_second_node_has_joined() {
+    for seed in 0..10 {
+        let (mut world, nodes) = locked(seed, 2, 1);
+        let job = world.submit(nodes[0], plain_service(1)).unwrap();
+        invite(&mut world, nodes[0], NodeRole::Admin, None);
+        join(&mut world, nodes[0], nodes[1]);
+        world.run_for(2 * SECOND);
+        world.lose(nodes[0]);
+        assert!(
+            world.run_until(30 * SECOND, |world| running(world, job) == [nodes[1]]),
+            "seed {seed}"
+        );
+    }
+}

@@ -116,6 +116,7 @@ impl Owner {
             self.compare_declarations(node, ctx);
         }
         self.owner_alive(node, ctx);
+        self.add_second_owner(node, ctx);
         self.watch_admins(ctx);
     }
 

@@ -146,6 +146,21 @@ impl Owner {
         }
     }
 
+    /// A job on a single reachable disk does not wait for the next audit when a second node appears.
+    pub(in crate::owner) fn add_second_owner(&mut self, node: NodeId, ctx: &mut Ctx<'_>) {
+        let able = ctx.gossip.members().filter(|it| is_able(it, ctx));
+        if !able.map(|it| it.node).eq([node]) {
+            return;
+        }
+        let limit = ctx.config.owners.clamp(1, MAX_OWNERS);
+        let lacking = self.jobs.values().filter(|job| {
+            job.actor == ctx.me && job.durable && !job.state.is_over() && job.owners.len() < limit
+        });
+        for id in lacking.map(|job| job.id).collect::<Vec<_>>() {
+            self.add_owner(id, None, &[node], ctx);
+        }
+    }
+
     /// Replaces `node` as an owner of a job. Returns whether a replacement was found.
     pub(super) fn replace_owner(&mut self, id: JobId, node: NodeId, ctx: &mut Ctx<'_>) -> bool {
         self.add_owner(id, Some(node), &able_owners(ctx), ctx)
