@@ -147,6 +147,9 @@ impl<'a> Run<'a> {
         if ["down", "revert"].contains(&&*step.verb) {
             self.history.project_stops.insert(request);
         }
+        if step.verb == "roll-back" {
+            self.history.cancellations.insert(request);
+        }
         let Some(job) = self.jobs.get_mut(&number) else {
             return;
         };
@@ -361,6 +364,8 @@ impl<'a> Run<'a> {
             self.world.remark(&format!("reply to {step}: {reply:?}"));
             let is_copied = self.first_fault.is_none() && !self.plan.uses("workers");
             for job in self.jobs.values_mut() {
+                // An older node has no table, and may be unable to own the job.
+                let is_copied = is_copied && !(job.disks == 1 && self.plan.uses("old"));
                 job.wishes.retain_mut(|wish| match &reply {
                     _ if wish.request != request => true,
                     Ok(_) => {

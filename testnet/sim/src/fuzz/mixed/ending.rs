@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_engine::declared::Change;
-use starling_engine::{Command, Engine, Input, JobState, Target};
+use starling_engine::{Command, Engine, Input, JobState, Target, TaskState};
 use starling_placement::Amounts;
 
 use super::job;
@@ -92,8 +92,23 @@ impl Run<'_> {
             .collect();
         let is_needed = (self.plan.uses("lost-after") || self.plan.uses("copies"))
             && (gone.len() >= self.world.live().count() || self.plan.uses("leave"));
+        // Only the user can know whether the first task of a volume ever wrote to it.
+        let awaits_creator = self.engines().any(|engine| {
+            engine.jobs().any(|job| {
+                job.spec
+                    .binding_volumes()
+                    .any(|name| engine.volumes().all(|it| it.volume != name))
+                    && job.tasks.iter().any(|it| {
+                        it.state == TaskState::Starting
+                            && it.node.is_some_and(|node| gone.contains(&node))
+                    })
+            })
+        });
         let has_unused_spare = gone.len() > self.destroyed.len();
-        if let Some(entry) = self.entry_from(0).filter(|_| is_needed || has_unused_spare) {
+        if let Some(entry) = self
+            .entry_from(0)
+            .filter(|_| is_needed || has_unused_spare || awaits_creator)
+        {
             for node in &gone {
                 self.world.command(
                     entry,

@@ -165,9 +165,13 @@ impl Run<'_> {
             // The count of a failed update is rolled back with it.
             counts.extend(&job.counts);
         }
-        // Without a declaration, a failed update returns to its predecessor, also if that was stopped meanwhile.
-        let is_stopped =
-            !self.is_declared(job) && self.is_rolled_back(job) && job.commands.contains("stop");
+        // Without a declaration, a failed or cancelled update returns to its predecessor, also if that was stopped meanwhile.
+        let is_cancelled = versions
+            .iter()
+            .any(|it| self.history.cancellations.contains(&it.request));
+        let is_stopped = !self.is_declared(job)
+            && (is_cancelled || self.is_rolled_back(job))
+            && job.commands.contains("stop");
         counts.extend((is_stopped || runs.contains(&0)).then_some(0));
         match self.compare_count(job, &counts) {
             Verdict::Violated(_) if self.awaits_dependency(job) => {

@@ -32,6 +32,8 @@ pub(super) struct History {
     updates: BTreeMap<JobId, (u32, u32)>,
     /// The commands that may stop all jobs of a project.
     pub(super) project_stops: BTreeSet<RequestId>,
+    /// The requests that cancel an update.
+    pub(super) cancellations: BTreeSet<RequestId>,
     /// The nodes that announced the end of each job.
     pub(super) announced: BTreeMap<JobId, Vec<NodeId>>,
     /// The jobs that an owner has shown as finished.
@@ -162,13 +164,16 @@ impl Run<'_> {
                     false => history.overruled.remove(node),
                 };
             }
-            // A node behind NAT cannot be asked until it has dialled.
-            let is_hidden = |other: NodeId| {
-                let slot = self.cluster.nodes.iter().position(|it| *it == other);
+            // A node behind NAT cannot be asked until it has dialled, and it does not dial a node that it has removed.
+            let has_nat = |node: NodeId| {
+                let slot = self.cluster.nodes.iter().position(|it| *it == node);
                 slot.is_some_and(|it| self.plan.about("nat", it).is_some())
-                    && world
-                        .engine(*node)
-                        .is_some_and(|it| !it.gossip().is_linked(&other))
+            };
+            let is_hidden = |other: NodeId| {
+                world.engine(*node).is_some_and(|it| {
+                    !it.gossip().is_linked(&other)
+                        && (has_nat(other) || (has_nat(*node) && it.gossip().is_removed(&other)))
+                })
             };
             if world.engine(*node).is_some()
                 && !world.live().any(|other| {
