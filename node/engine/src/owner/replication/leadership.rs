@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_wire::declared::Orphan;
 use starling_wire::jobs::JobMessage;
 use starling_wire::replicas::{Acting, JobReplica, MAX_OWNERS};
 use starling_wire::{JobId, NodeId, TaskId, Time};
 
 use super::replicator::job_copy;
 use crate::context::Ctx;
+use crate::declared::name_of;
 use crate::effect::Save;
 use crate::invariant::{invariant, violated};
 use crate::job::{Job, Role, Takeover, TaskState};
@@ -106,10 +108,31 @@ impl Owner {
             && (job.former.iter().chain(&job.owners))
                 .all(|node| !ctx.is_alive(node) || self.replication.is_up_to_date(node, id));
         if is_synced {
-            let head = job_copy(job, ctx.me, true, Vec::new(), false);
-            self.replication.remember_moved(head);
+            self.forget_as_moved(id, ctx);
+        }
+    }
+
+    fn forget_as_moved(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
+        if let Some(job) = self.jobs.get(&id) {
+            self.replication
+                .remember_moved(job_copy(job, ctx.me, true, Vec::new(), false));
             self.forget(id, ctx);
         }
+    }
+
+    /// Whether this node has handed over a version whose owners are all gone, and which is no longer declared.
+    fn is_abandoned(&self, job: &Job, ctx: &Ctx<'_>) -> bool {
+        let orphan = || Orphan {
+            name: name_of(&job.spec),
+            job: job.id,
+            version: job.spec.version(),
+        };
+        job.owners
+            .iter()
+            .chain([&job.actor])
+            .all(|it| *it != ctx.me && !ctx.is_alive(it))
+            && self.is_declared(&job.spec)
+            && self.declarations().is_obsolete(&orphan())
     }
 
     /// Handles the jobs whose acting owner is gone: takes them over if this node is the successor, and otherwise sends
@@ -574,6 +597,14 @@ impl Owner {
             .collect();
         let mut taken = Vec::new();
         for id in held {
+            if self
+                .jobs
+                .get(&id)
+                .is_some_and(|job| self.is_abandoned(job, ctx))
+            {
+                self.forget_as_moved(id, ctx);
+                continue;
+            }
             taken.extend(self.succeed_in(id, ctx));
             if let Some(job) = self.jobs.get(&id)
                 && ask
