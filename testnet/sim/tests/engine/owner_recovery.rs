@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::acting_owner::acting_job;
-use crate::common::{all_succeeded, finished, starts};
+use crate::common::{all_succeeded, finished, plain_service, running, starts};
 use starling_engine::{Command, EventKind, Reply};
 use starling_placement::Resources;
 use starling_sim::sim::{Options, World};
@@ -319,5 +319,26 @@ fn results_are_copied_to_nodes_whose_clocks_are_days_ahead() {
     world.run_for(10 * SECOND);
     for node in later {
         assert!(all_succeeded(world.job(node, id).unwrap()));
+    }
+}
+
+#[test]
+fn replicas_that_a_power_cut_has_ended_do_not_wait_for_the_next_audit() {
+    for seed in 0..10 {
+        let (mut world, nodes) = formed(seed, 3, |_| {});
+        let mut service = plain_service(3);
+        service.need.cpu = 3_000;
+        let (id, _) = submit(&mut world, nodes[0], service);
+        world.run_for(5 * SECOND);
+        for node in &nodes {
+            world.kill(*node, true);
+        }
+        for node in &nodes[1..] {
+            world.boot(*node);
+        }
+        world.run_for(12 * SECOND);
+        world.boot(nodes[0]);
+        world.run_for(5 * SECOND);
+        assert_eq!(running(&world, id).len(), 3, "seed {seed}");
     }
 }

@@ -346,6 +346,18 @@ impl Owner {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
+        // A loss that was reported during the pause was ignored, and a host does not repeat it.
+        let unconfirmed = job
+            .tasks
+            .iter()
+            .filter(|it| it.state.is_placed() && !it.is_confirmed());
+        let hosts: BTreeSet<_> = unconfirmed
+            .filter_map(|it| it.node)
+            .filter(|it| ctx.is_alive(it))
+            .collect();
+        for host in hosts {
+            self.audit_jobs(host, |it| it == id, ctx);
+        }
         let pending: Vec<TaskId> = (0..)
             .zip(&job.tasks)
             .filter(|(_, task)| task.state == TaskState::Pending && !task.halting)
