@@ -124,6 +124,24 @@ fn writes_beside_a_promoted_copy_are_reported() {
 }
 
 #[test]
+fn writes_are_reported_although_their_task_exits_before_the_partition_heals() {
+    let mut db = Database::on(2, database());
+    db.world.cut(&[db.home], &db.rest);
+    db.world.run_for(10 * SECOND);
+    db.world.command(
+        db.home,
+        Command::Drain {
+            on: true,
+            deadline: Some(SECOND),
+        },
+    );
+    assert_eq!(db.writers_after(20), db.rest);
+    db.world.heal();
+    db.world.run_for(40 * SECOND);
+    assert!(db.has_diverged());
+}
+
+#[test]
 fn half_of_four_members_keeps_the_home_and_promotes_nothing() {
     let mut db = Database::on(4, database());
     db.world.cut(&[db.home, db.rest[0]], &db.rest[1..]);

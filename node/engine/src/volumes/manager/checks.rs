@@ -92,9 +92,14 @@ impl Manager<'_> {
                     ) = (is_reported, is_copied, false);
                     return;
                 }
-                let has_written = volume.in_use
-                    && !volume.record.is_enforced
-                    && date.since(volume.record.written) >= CHECK_INTERVAL;
+                let is_writing =
+                    volume.in_use && date.since(volume.record.written) >= CHECK_INTERVAL;
+                let has_exited_uncopied = !volume.record.has_deadline
+                    && volume.record.copied.is_none()
+                    && volume
+                        .copy_begun
+                        .is_some_and(|at| volume.idle_since.since(at) >= CHECK_INTERVAL);
+                let has_written = !volume.record.is_enforced && (is_writing || has_exited_uncopied);
                 volume.record.has_diverged =
                     home.node.is_some() && (has_written || volume.record.has_diverged);
                 // A job that names its node keeps that node's data, whichever node is the home.
