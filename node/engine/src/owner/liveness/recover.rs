@@ -10,7 +10,7 @@ use crate::context::Ctx;
 use crate::effect::Save;
 use crate::job::{Job, Role, TaskState};
 use crate::owner::Owner;
-use crate::owner::replication::leadership::retained_until;
+use crate::owner::replication::retention::retained_until;
 use crate::owner::timers::Timer;
 use crate::versions::knows_v10;
 

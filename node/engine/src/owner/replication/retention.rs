@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_wire::jobs::JobMessage;
-use starling_wire::{JobId, NodeId, SpecError};
+use starling_wire::{JobId, NodeId, SpecError, Time};
 
-use super::leadership::retained_until;
 use crate::context::Ctx;
 use crate::effect::{CommandError, Reply};
 use crate::job::Job;
@@ -15,6 +14,11 @@ use crate::owner::timers::Timer;
 
 /// Interval at which to check whether the announcer of an expired result has returned.
 const ANNOUNCER_INTERVAL: Duration = Duration::from_secs(60);
+
+/// When the retention of a finished job's replica ends.
+pub(in crate::owner) fn retained_until(job: &Job, ctx: &Ctx<'_>) -> Time {
+    job.over_since.unwrap_or(ctx.now) + ctx.config.retention
+}
 
 /// Asks the other owners to delete a job.
 fn disown(job: &Job, ctx: &mut Ctx<'_>) {
