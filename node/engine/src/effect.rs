@@ -159,7 +159,7 @@ pub enum Effect {
     Resize(crate::sizing::Resize),
 }
 
-/// An operation on the data of volumes. Each is answered by [`VolumeEvent`](crate::VolumeEvent)s.
+/// An operation on the data of volumes. Most are answered by [`VolumeEvent`](crate::VolumeEvent)s.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum VolumeEffect {
@@ -208,7 +208,14 @@ pub enum VolumeEffect {
     /// Put all these copies where tasks find the volumes, or none of them. Missing content is fetched from other
     /// nodes. Answered by one `Unpacked`, which names the first volume.
     Unpack(Vec<Unpack>),
-    /// Free a volume's name. Answered by `Cleared`.
+    /// Record beside the data that a leftover has writes that a failover should not have lost. It precedes the
+/// operation that creates the leftover, and is not answered.
+#[non_exhaustive]
+MarkDiverged {
+/// The name under which the data will be kept.
+aside: String,
+},
+/// Free a volume's name. Answered by `Cleared`.
     Clear {
         /// The volume's name.
         volume: String,

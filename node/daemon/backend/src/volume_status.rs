@@ -71,7 +71,6 @@ fn node_volumes(engine: &Engine, on_disk: &BTreeSet<String>) -> NodeVolumes {
             let mut leftover = VolumeLeftover::default();
             (leftover.volume, leftover.name) = (volume.to_owned(), name.to_owned());
             leftover.node = views::node_ref(engine, &engine.gossip().me());
-            leftover.diverged = engine.has_diverged(name);
             leftover
         });
     NodeVolumes {
@@ -105,8 +104,12 @@ impl NodeService {
         {
             on_disk = self.volumes.names().await.map_err(ApiError::internal)?;
         }
-        self.read(move |engine| node_volumes(engine, &on_disk))
-            .await
+        let mut volumes = self.read(move |engine| node_volumes(engine, &on_disk))
+            .await?;
+for leftover in &mut volumes.leftovers {
+leftover.diverged = self.volumes.has_diverged(&leftover.name).await.map_err(ApiError::internal)?;
+}
+Ok(volumes)
     }
 }
 

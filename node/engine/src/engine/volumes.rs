@@ -172,15 +172,7 @@ impl Engine {
         stale.map(|(name, _)| name.as_str())
     }
 
-    /// Whether a leftover on this node has writes from a time when other data counted, or when its copy was overdue.
-    #[doc(hidden)]
-    pub fn has_diverged(&self, leftover: &str) -> bool {
-        let (names, unnumbered) = (
-            &self.volumes.local.diverged,
-            leftover.rsplit_once('.').map(|it| it.0),
-        );
-        names.contains(leftover) || unnumbered.is_some_and(|it| names.contains(it))
-    }
+    
 
     /// How often this node has promoted copies because their home was lost, since its start.
     pub const fn volume_failovers(&self) -> u64 {

@@ -15,7 +15,6 @@ const RECORD: &[u8] = b"x/d/";
 const USAGE: &[u8] = b"x/u/";
 const OLDER: &[u8] = b"x/o/";
 const GRANT: &[u8] = b"x/p/";
-const DIVERGED: &[u8] = b"x/w/";
 const PANEL_KEY: &[u8] = b"x/q/";
 const HANDOVER_KEY: &[u8] = b"x/h/";
 
@@ -44,7 +43,6 @@ impl Saved {
                     let grant = value_of(value, "grant to the home of a volume")?;
                     volumes.quorum.grants.insert(name()?, grant);
                 }
-                DIVERGED => drop(local.diverged.insert(name()?)),
                 PANEL_KEY => volumes.quorum.panel = Some(value_of(value, "voters on volumes")?),
                 HANDOVER_KEY => local.hands_over = true,
                 _ => {}
@@ -82,9 +80,7 @@ pub(crate) fn save_panel(panel: &Panel) -> Save {
     row(PANEL_KEY, "", Some(panel))
 }
 
-pub(crate) fn save_diverged(leftover: &str, on: bool) -> Save {
-    row(DIVERGED, leftover, on.then_some(&true))
-}
+
 
 pub(crate) fn save_hands_over(on: bool) -> Save {
     row(HANDOVER_KEY, "", on.then_some(&true))

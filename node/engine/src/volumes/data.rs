@@ -1,7 +1,7 @@
 //! The state of the volume data on this node's disk: its identity, whether a copy has all writes, and its faults. None
 //! of it is replicated.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use starling_wire::quorum::MAX_USAGE_BYTES;
@@ -14,8 +14,7 @@ use crate::volumes::groups::Usage;
 
 /// Maximum number of jobs whose usage is remembered.
 const MAX_USAGES: usize = 4_096;
-/// Maximum number of leftovers that are remembered as diverged.
-const MAX_DIVERGED: usize = 256;
+
 
 /// The stored state of the data of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -275,8 +274,7 @@ pub(crate) struct LocalVolumes {
     pub(crate) usages: BTreeMap<String, Usage>,
     /// The node drains with a deadline: idle volumes with copies move to other nodes.
     pub(crate) hands_over: bool,
-    /// The names of leftovers with writes that a failover should not have lost.
-    pub(crate) diverged: BTreeSet<String>,
+    
 }
 
 impl LocalVolumes {
@@ -310,17 +308,7 @@ impl LocalVolumes {
         self.all.get(name).is_some_and(|it| it.is_current)
     }
 
-    pub(crate) fn note_diverged(&mut self, leftover: String, saves: &mut Vec<Save>) {
-        if self.diverged.len() >= MAX_DIVERGED {
-            saves.extend(
-                self.diverged
-                    .pop_first()
-                    .map(|it| rows::save_diverged(&it, false)),
-            );
-        }
-        saves.push(rows::save_diverged(&leftover, true));
-        self.diverged.insert(leftover);
-    }
+    
 
     pub(crate) fn has_usage(&self, name: &str) -> bool {
         self.usages.values().any(|it| it.volumes.contains(name))

@@ -2,7 +2,7 @@
 
 mod handlers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_engine::{VolumeCheck, VolumeContent};
@@ -25,7 +25,9 @@ pub struct Volumes {
     pub found: BTreeMap<String, Time>,
     /// The volumes that are on disk.
     pub disk: BTreeMap<String, VolumeDir>,
-    /// Volume copies stored for other nodes.
+    /// The leftovers that are marked as diverged.
+diverged: BTreeSet<String>,
+/// Volume copies stored for other nodes.
     pub copies: BTreeMap<Digest, VolumeDir>,
     /// Whether the copies that this machine sends fail.
     pub fails_copies: bool,
@@ -71,7 +73,11 @@ impl Volumes {
         self.disk.insert(name.to_owned(), dir);
     }
 
-    /// Adds the content of a copy.
+    /// Whether `status` would report a leftover.
+#[doc(hidden)]
+pub fn has_diverged(&self) -> bool { self.diverged.iter().any(|it| self.disk.contains_key(it)) }
+
+/// Adds the content of a copy.
     pub fn add_copy(&mut self, part: &VolumePart) {
         let dir = VolumeDir::with_data(part.in_engine);
         self.copies.insert(part.content, dir);

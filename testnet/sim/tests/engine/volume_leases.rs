@@ -67,8 +67,7 @@ impl Database {
     }
 
     fn has_diverged(&self) -> bool {
-        let mut names = self.world.machines[&self.home].volumes.disk.keys();
-        names.any(|it| self.world.engine(self.home).unwrap().has_diverged(it))
+        self.world.machines[&self.home].volumes.has_diverged()
     }
 
     /// The age of the data that the home's last task started with, before now.

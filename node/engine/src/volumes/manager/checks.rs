@@ -293,7 +293,8 @@ impl Manager<'_> {
             } else if !in_use && volume.retry <= now && !self.host.is_leaving() {
                 // A node that leaves does this after its next start, so that it is not interrupted.
                 volume.is_clearing = true;
-                let aside = Some(aside);
+                if volume.record.has_diverged { self.mark_diverged(&name); }
+let aside = Some(aside);
                 let clear = VolumeEffect::Clear {
                     volume: name,
                     aside,
@@ -303,7 +304,13 @@ impl Manager<'_> {
         }
     }
 
-    /// Handles the answer to [`VolumeEffect::Check`].
+    /// Marks the next leftover of a volume. The mark is not a row, because the data may outlast the database.
+pub(super) fn mark_diverged(&mut self, name: &str) {
+let aside = self.volumes.aside_name(name);
+self.ctx.fx.now.push(Effect::Volume(VolumeEffect::MarkDiverged { aside }));
+}
+
+/// Handles the answer to [`VolumeEffect::Check`].
     pub(super) fn volume_checked(&mut self, check: VolumeCheck) {
         let volume = self.volumes.local.all.get_mut(&check.volume);
         let checks = volume.map(|volume| &mut volume.checks[usize::from(check.in_engine)]);
@@ -364,7 +371,6 @@ impl Manager<'_> {
         volume.is_clearing = false;
         match result {
             Ok(leftovers) => {
-                let has_diverged = volume.record.has_diverged;
                 self.volumes.local.all.remove(name);
                 self.ctx.fx.saves.push(rows::save_record(name, None));
                 for leftover in leftovers {
@@ -372,11 +378,7 @@ impl Manager<'_> {
                         "{host} is no longer the home of volume {name}, and keeps its old data as {leftover}"
                     );
                     self.report(EventKind::VolumeSetAside, me, detail);
-                    if has_diverged {
-                        self.volumes
-                            .local
-                            .note_diverged(leftover, &mut self.ctx.fx.saves);
-                    }
+                    
                 }
                 self.host.volume_freed();
             }
@@ -421,8 +423,7 @@ impl Manager<'_> {
 /// Whether a task must wait for one of another version in its volume. Only the two versions of a rolling update share a
 /// volume, if the new one has several replicas or asks to start first.
 fn must_wait(
-    (job, spec): (JobId, &JobSpec),
-    (other, theirs, is_stopping): (JobId, &JobSpec, bool),
+    (job, spec): (JobId, &JobSpec), (other, theirs, is_stopping): (JobId, &JobSpec, bool),
 ) -> bool {
     if job == other
         || !spec

@@ -233,10 +233,7 @@ impl Manager<'_> {
                 .get(&copy.volume)
                 .is_some_and(|it| it.is_outdated && it.was_written)
             {
-                let aside = self.volumes.aside_name(&copy.volume);
-                self.volumes
-                    .local
-                    .note_diverged(aside, &mut self.ctx.fx.saves);
+                self.mark_diverged(&copy.volume);
             }
             // If the daemon ends meanwhile, half of a group must not pass for the data.
             was_invalid.push(self.update(&copy.volume, |volume| {

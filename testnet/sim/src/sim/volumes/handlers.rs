@@ -125,7 +125,8 @@ impl World {
                 self.answer_volume(at, CHECK_DELAY, VolumeEvent::Copied { volume, to, copied });
             }
             VolumeEffect::Copy { volumes, to, .. } => self.copy_volumes(at, &volumes, &to),
-            VolumeEffect::Unpack(copies) => self.unpack_volumes(at, copies),
+            VolumeEffect::MarkDiverged { aside, .. } => { machine.volumes.diverged.insert(aside); }
+VolumeEffect::Unpack(copies) => self.unpack_volumes(at, copies),
             VolumeEffect::Clear { volume, aside } => {
                 let result = Ok(machine.volumes.clear(&volume, aside).into_iter().collect());
                 self.answer_volume(at, CHECK_DELAY, VolumeEvent::Cleared { volume, result });
