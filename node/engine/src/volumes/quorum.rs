@@ -158,6 +158,8 @@ pub(crate) struct Confirmations {
     pub(crate) informed: BTreeSet<NodeId>,
     /// The live members that have not. They may have a newer copy, which must not be overwritten.
     pub(crate) awaited: BTreeSet<NodeId>,
+    /// No node may get a copy, because it would outrank a newer one that only absent members know.
+    pub(crate) awaits_holders: bool,
     pub(crate) last_request: Option<Time>,
     /// The first request that has not renewed the lease.
     pub(crate) unanswered: Option<Time>,
@@ -251,6 +253,6 @@ impl Quorum {
     pub(crate) fn awaits(&self, volume: &str, node: &NodeId) -> bool {
         self.confirmations
             .get(volume)
-            .is_some_and(|it| it.awaited.contains(node))
+            .is_some_and(|it| it.awaits_holders || it.awaited.contains(node))
     }
 }

@@ -237,6 +237,47 @@ fn a_copy_is_restored_only_if_the_data_went_back_with_the_state() {
 }
 
 #[test]
+fn a_restored_home_sends_no_copy_that_outranks_those_of_absent_holders() {
+    // With four members, the home and the witness are no majority.
+    for (size, seconds) in [(3, 8), (4, 60)] {
+        let mut spec = database();
+        let policy = spec.volume_copies.get_mut("data").unwrap();
+        (policy.count, policy.lost_after_ms) = (1, None);
+        let mut db = Database::on(size, spec);
+        let holder = db
+            .world
+            .engine(db.home)
+            .unwrap()
+            .volume_copies()
+            .next()
+            .unwrap()
+            .node;
+        let witness = others(&db.rest, &[holder])[0];
+        db.world.kill(witness, true);
+        db.world.run_for(10 * SECOND);
+        let machine = &db.world.machines[&db.home];
+        let backup = (machine.disk.rows.clone(), machine.volumes.disk.clone());
+        db.world.run_for(200 * SECOND);
+        db.world.kill(db.home, true);
+        let machine = db.world.machines.get_mut(&db.home).unwrap();
+        (machine.disk.rows, machine.volumes.disk) = backup;
+        db.world
+            .cut(&[db.home, witness], &others(&db.rest, &[witness]));
+        db.world.boot(db.home);
+        db.world.run_for(20 * SECOND);
+        db.world.boot(witness);
+        db.world.run_for(seconds * SECOND);
+        assert!(db.age_of_copy() > 200 * SECOND, "{size}");
+        db.world.heal();
+        if size == 4 {
+            assert_eq!(db.writers_after(60), [db.home]);
+            assert_eq!(db.events(EventKind::VolumeRestored), 1);
+            assert!(db.age_of_copy() < 7 * SECOND);
+        }
+    }
+}
+
+#[test]
 fn a_home_with_an_empty_disk_restores_the_copy() {
     let mut db = Database::on(3, database());
     db.world.lose(db.home);

@@ -1,9 +1,15 @@
 //! A disk can go back in time. The home records the time of its last copy, also on the volume's directory. A newer copy
 //! in the table was therefore made from data that the home no longer has.
 
+use std::time::Duration;
+
 use super::Manager;
+use crate::members::counts;
 use crate::volumes::data::LocalVolume;
 use crate::volumes::quorum::{Confirmations, Voters};
+
+/// Time in which the other members reconnect, once the first one has.
+const RECONNECT_TIME: Duration = Duration::from_secs(10);
 
 impl Manager<'_> {
     /// Compares the data of each volume with its newest copy.
@@ -32,6 +38,42 @@ impl Manager<'_> {
             self.update(&name, |volume| volume.compare_with(newest.as_ref()));
             self.on_fault_changed(&name, before);
         }
+    }
+
+    /// Whether the first copy after the daemon's start has to wait. A holder can confirm the age of the data. Without
+    /// one, a majority has to, and the holders get time to reconnect.
+    pub(super) fn awaits_holders(
+        &self,
+        name: &str,
+        state: &Confirmations,
+        voters: &Voters<'_>,
+    ) -> bool {
+        let volume = self.volumes.local.all.get(name);
+        if volume.is_none_or(|it| it.is_current || it.copy_begun.is_some()) {
+            return false;
+        }
+        let mut holders = self
+            .volumes
+            .copies_of(name)
+            .map(|it| it.node)
+            .filter(|it| *it != self.ctx.me && counts(it, self.gossip))
+            .peekable();
+        let is_implied = |node| {
+            self.gossip
+                .member(&node)
+                .is_some_and(|it| voters.is_implied(&it))
+        };
+        if holders.peek().is_none()
+            || holders.any(|it| state.answers.contains_key(&it) || is_implied(it))
+        {
+            return false;
+        }
+        let has_waited = self.host.is_leaving()
+            || voters
+                .others
+                .iter()
+                .any(|it| it.state.is_live() && self.now.since(it.since) >= RECONNECT_TIME);
+        !has_waited || !voters.is_majority(|it| state.answers.contains_key(&it.node))
     }
 
     /// Ends the wait after a worker's unproven report of a newer copy. Without another admin, that wait would never end.

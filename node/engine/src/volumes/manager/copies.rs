@@ -165,7 +165,15 @@ impl Volumes {
         let has_target = !nodes::holders_of_last_resort(group.need(), gossip).is_empty();
         let none = "no other node is reachable, can store a copy and meets the job's constraints";
         let error = self.members(group).find_map(|v| v.error.clone());
-        (!has_target).then(|| none.to_owned()).or(error)
+        let name = &group.volumes[0];
+        let unconfirmed = self.quorum.confirmations.get(name).filter(|it| it.awaits_holders).map(|_| {
+let host = &gossip.my_fixed().name;
+format!("an unreachable node may have a newer copy; if {host} was not restored from a backup, run `starling volume copy {name} NODE`")
+});
+        (!has_target)
+            .then(|| none.to_owned())
+            .or(unconfirmed)
+            .or(error)
     }
 }
 

@@ -196,6 +196,7 @@ impl Manager<'_> {
         tasks: &[VolumeUser],
     ) {
         self.settle_objection(name, state, voters);
+        state.awaits_holders = self.awaits_holders(name, state, voters);
         let (now, lease) = (self.now, state.lease);
         let uptime = now.since(self.host.started());
         let has_spoken = |it: &Member<'_>| match self.gossip.state(&it.node) {
