@@ -209,13 +209,13 @@ pub enum VolumeEffect {
     /// nodes. Answered by one `Unpacked`, which names the first volume.
     Unpack(Vec<Unpack>),
     /// Record beside the data that a leftover has writes that a failover should not have lost. It precedes the
-/// operation that creates the leftover, and is not answered.
-#[non_exhaustive]
-MarkDiverged {
-/// The name under which the data will be kept.
-aside: String,
-},
-/// Free a volume's name. Answered by `Cleared`.
+    /// operation that creates the leftover, and is not answered.
+    #[non_exhaustive]
+    MarkDiverged {
+        /// The name under which the data will be kept.
+        aside: String,
+    },
+    /// Free a volume's name. Answered by `Cleared`.
     Clear {
         /// The volume's name.
         volume: String,

@@ -172,8 +172,6 @@ impl Engine {
         stale.map(|(name, _)| name.as_str())
     }
 
-    
-
     /// How often this node has promoted copies because their home was lost, since its start.
     pub const fn volume_failovers(&self) -> u64 {
         self.volumes.copies.failovers

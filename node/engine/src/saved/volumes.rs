@@ -80,8 +80,6 @@ pub(crate) fn save_panel(panel: &Panel) -> Save {
     row(PANEL_KEY, "", Some(panel))
 }
 
-
-
 pub(crate) fn save_hands_over(on: bool) -> Save {
     row(HANDOVER_KEY, "", on.then_some(&true))
 }

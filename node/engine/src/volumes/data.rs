@@ -15,7 +15,6 @@ use crate::volumes::groups::Usage;
 /// Maximum number of jobs whose usage is remembered.
 const MAX_USAGES: usize = 4_096;
 
-
 /// The stored state of the data of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -274,7 +273,6 @@ pub(crate) struct LocalVolumes {
     pub(crate) usages: BTreeMap<String, Usage>,
     /// The node drains with a deadline: idle volumes with copies move to other nodes.
     pub(crate) hands_over: bool,
-    
 }
 
 impl LocalVolumes {
@@ -307,8 +305,6 @@ impl LocalVolumes {
     pub(crate) fn is_current(&self, name: &str) -> bool {
         self.all.get(name).is_some_and(|it| it.is_current)
     }
-
-    
 
     pub(crate) fn has_usage(&self, name: &str) -> bool {
         self.usages.values().any(|it| it.volumes.contains(name))

@@ -85,5 +85,4 @@ impl Owner {
             && self.is_declared(&job.spec)
             && self.declarations().is_obsolete(&orphan())
     }
-
 }

@@ -19,6 +19,8 @@ use crate::volumes::groups::is_pinned;
 
 /// Maximum wait for another version to exit. It may be the one that stays.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum wait for a job that may be another version, or an unrelated service with the same name.
+const LINEAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks of a volume that is in use, or whose data is lost.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum time that a task waits for a capture of its volumes. After that the copy is cancelled.
@@ -140,7 +142,7 @@ impl Manager<'_> {
                 .map(|it| (it.task.job, &*it.spec, self.host.is_stopping(it.task)));
             if others
                 .chain(started.iter().map(|it| (it.0, &*it.1, false)))
-                .any(|other| must_wait((task.job, &spec), other))
+                .any(|other| must_wait((task.job, &spec, self.now.since(since)), other))
             {
                 if self.now.since(since) > VERSION_TIMEOUT {
                     let (_, host, mut ctx) = self.split();
@@ -293,8 +295,10 @@ impl Manager<'_> {
             } else if !in_use && volume.retry <= now && !self.host.is_leaving() {
                 // A node that leaves does this after its next start, so that it is not interrupted.
                 volume.is_clearing = true;
-                if volume.record.has_diverged { self.mark_diverged(&name); }
-let aside = Some(aside);
+                if volume.record.has_diverged {
+                    self.mark_diverged(&name);
+                }
+                let aside = Some(aside);
                 let clear = VolumeEffect::Clear {
                     volume: name,
                     aside,
@@ -305,12 +309,15 @@ let aside = Some(aside);
     }
 
     /// Marks the next leftover of a volume. The mark is not a row, because the data may outlast the database.
-pub(super) fn mark_diverged(&mut self, name: &str) {
-let aside = self.volumes.aside_name(name);
-self.ctx.fx.now.push(Effect::Volume(VolumeEffect::MarkDiverged { aside }));
-}
+    pub(super) fn mark_diverged(&mut self, name: &str) {
+        let aside = self.volumes.aside_name(name);
+        self.ctx
+            .fx
+            .now
+            .push(Effect::Volume(VolumeEffect::MarkDiverged { aside }));
+    }
 
-/// Handles the answer to [`VolumeEffect::Check`].
+    /// Handles the answer to [`VolumeEffect::Check`].
     pub(super) fn volume_checked(&mut self, check: VolumeCheck) {
         let volume = self.volumes.local.all.get_mut(&check.volume);
         let checks = volume.map(|volume| &mut volume.checks[usize::from(check.in_engine)]);
@@ -378,7 +385,6 @@ self.ctx.fx.now.push(Effect::Volume(VolumeEffect::MarkDiverged { aside }));
                         "{host} is no longer the home of volume {name}, and keeps its old data as {leftover}"
                     );
                     self.report(EventKind::VolumeSetAside, me, detail);
-                    
                 }
                 self.host.volume_freed();
             }
@@ -423,7 +429,8 @@ self.ctx.fx.now.push(Effect::Volume(VolumeEffect::MarkDiverged { aside }));
 /// Whether a task must wait for one of another version in its volume. Only the two versions of a rolling update share a
 /// volume, if the new one has several replicas or asks to start first.
 fn must_wait(
-    (job, spec): (JobId, &JobSpec), (other, theirs, is_stopping): (JobId, &JobSpec, bool),
+    (job, spec, waited): (JobId, &JobSpec, Duration),
+    (other, theirs, is_stopping): (JobId, &JobSpec, bool),
 ) -> bool {
     if job == other
         || !spec
@@ -447,10 +454,13 @@ fn must_wait(
         && (&spec.project, &spec.name) == (&theirs.project, &theirs.name);
     // Outside a project, services that were submitted separately may have one name.
     let are_siblings = spec.replaces.is_some() && spec.replaces == theirs.replaces;
+    // A restored node may run a version that is several updates behind.
+    let may_be_related = spec.replaces.or(theirs.replaces).is_some() && spec.count == 1;
     is_namesake
         && (spec.is_declarable()
             || is_stopping
             || are_siblings
+            || (may_be_related && waited < LINEAGE_TIMEOUT)
             || spec.key == start_key(other)
             || theirs.key == start_key(job))
 }

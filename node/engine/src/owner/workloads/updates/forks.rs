@@ -41,8 +41,8 @@ impl Owner {
         job.first_version = Some(before.service());
     }
 
-    /// Reports the completed updates that this node acts for to the next few members.
-    pub(in crate::owner) fn report_versions(&self, ctx: &mut Ctx<'_>) {
+    /// Reports the completed updates that this node acts for to the next few members, and compares them with its own jobs.
+    pub(in crate::owner) fn report_versions(&mut self, ctx: &mut Ctx<'_>) {
         let updated = self
             .jobs
             .values()
@@ -51,6 +51,8 @@ impl Owner {
         if current.is_empty() {
             return;
         }
+        // After a restore, this node may act for two versions and lack the records that link them.
+        self.compare_versions(ctx.me, &current, ctx);
         let nodes = ctx.members_in_turn(knows_v7, REPORT_FANOUT, self.liveness.audits());
         for node in ctx.spare_metered(nodes, self.liveness.audits()) {
             for chunk in current.chunks(MAX_VERSIONS) {
@@ -85,8 +87,8 @@ impl Owner {
                 ctx.send(from, JobMessage::Versions(Versions::report(current)));
             }
         }
-        let reported = versions.current.iter().take(MAX_VERSIONS);
-        for version in reported.clone() {
+        let reported = &versions.current[..versions.current.len().min(MAX_VERSIONS)];
+        for version in reported {
             self.discard_rollback(version.job, ctx);
             if let Some(job) = self
                 .jobs
@@ -97,10 +99,14 @@ impl Owner {
                 self.replication.send_record(from, job);
             }
         }
+        self.compare_versions(from, reported, ctx);
+    }
+
+    fn compare_versions(&mut self, from: NodeId, reported: &[ServiceVersion], ctx: &mut Ctx<'_>) {
         let own = self.jobs.values();
         let own = own.filter(|job| job.actor == ctx.me && job.state == JobState::Active);
         let rivals = own.flat_map(|job| {
-            let rivals = reported.clone();
+            let rivals = reported.iter();
             let rivals =
                 rivals.filter(|other| other.service == job.service() && other.job != job.id);
             rivals.map(|other| (job.id, *other))
@@ -128,7 +134,13 @@ impl Owner {
             }
             return;
         }
-        if self.is_declared(&job.spec) {
+        // A local update stops its predecessor itself.
+        let is_next = from == ctx.me
+            && self
+                .jobs
+                .get(&other.job)
+                .is_some_and(|it| it.spec.replaces == Some(id));
+        if is_next || self.is_declared(&job.spec) {
             return;
         }
         let is_later =
