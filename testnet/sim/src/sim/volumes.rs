@@ -26,8 +26,8 @@ pub struct Volumes {
     /// The volumes that are on disk.
     pub disk: BTreeMap<String, VolumeDir>,
     /// The leftovers that are marked as diverged.
-diverged: BTreeSet<String>,
-/// Volume copies stored for other nodes.
+    diverged: BTreeSet<String>,
+    /// Volume copies stored for other nodes.
     pub copies: BTreeMap<Digest, VolumeDir>,
     /// Whether the copies that this machine sends fail.
     pub fails_copies: bool,
@@ -74,10 +74,12 @@ impl Volumes {
     }
 
     /// Whether `status` would report a leftover.
-#[doc(hidden)]
-pub fn has_diverged(&self) -> bool { self.diverged.iter().any(|it| self.disk.contains_key(it)) }
+    #[doc(hidden)]
+    pub fn has_diverged(&self) -> bool {
+        self.diverged.iter().any(|it| self.disk.contains_key(it))
+    }
 
-/// Adds the content of a copy.
+    /// Adds the content of a copy.
     pub fn add_copy(&mut self, part: &VolumePart) {
         let dir = VolumeDir::with_data(part.in_engine);
         self.copies.insert(part.content, dir);

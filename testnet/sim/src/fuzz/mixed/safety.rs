@@ -42,8 +42,9 @@ pub(super) struct History {
     minorities: BTreeMap<NodeId, Time>,
     /// When each node last had no other running machine to ask.
     alone: BTreeMap<NodeId, Time>,
-    /// The nodes whose daemons last knew fewer than three members, or a running one as removed.
-    overruled: BTreeSet<NodeId>,
+    /// When each node last knew fewer than three members, or a running one as removed. An entry ends when the daemon
+    /// has had the time to stop a writer that began before.
+    overruled: BTreeMap<NodeId, Time>,
     /// The times of the writes to each volume before the first fault.
     writes: BTreeMap<String, BTreeSet<Time>>,
     /// Restored volumes of which another machine had a newer copy, with the time of their last write.
@@ -159,10 +160,17 @@ impl Run<'_> {
                     .nodes
                     .iter()
                     .partition(|it| engine.gossip().is_removed(it));
-                match members.len() < 3 || removed.iter().any(|it| world.engine(*it).is_some()) {
-                    true => history.overruled.insert(*node),
-                    false => history.overruled.remove(node),
-                };
+                if members.len() < 3 || removed.iter().any(|it| world.engine(*it).is_some()) {
+                    history.overruled.insert(*node, world.now());
+                } else if history
+                    .overruled
+                    .get(node)
+                    .is_some_and(|at| world.now().since(*at) >= DETECTION_TIME)
+                {
+                    history.overruled.remove(node);
+                }
+            } else if let Some(at) = history.overruled.get_mut(node) {
+                *at = world.now();
             }
             // A node behind NAT cannot be asked until it has dialled, and it does not dial a node that it has removed.
             let has_nat = |node: NodeId| {
@@ -347,7 +355,7 @@ impl Run<'_> {
                 "a member runs a version without leases, of which `apply` warns",
             ));
         }
-        let is_overruled = |it: &Machine| self.history.overruled.contains(&it.node);
+        let is_overruled = |it: &Machine| self.history.overruled.contains_key(&it.node);
         if other.is_some_and(|it| is_overruled(machine) || is_overruled(it.0)) {
             return Some(Verdict::Excused(
                 "the user has removed a running member, or all but two",

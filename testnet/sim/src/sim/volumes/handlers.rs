@@ -52,9 +52,21 @@ impl World {
             let had_data = |machine: &Machine| machine.volumes.written.contains_key(name);
             // Older versions, and jobs with `partition=keep`, create a volume without a majority.
             let here = self.machines.at(at);
+            // No record of the first home may remain either.
+            let is_first_term = here
+                .engine
+                .iter()
+                .flat_map(|it| it.volumes())
+                .any(|it| it.volume == name && it.term == 1);
+            let is_traceless = is_first_term
+                && self
+                    .machines
+                    .iter()
+                    .all(|it| it.node == here.node || it.disk.rows.is_empty());
             let is_rival = |it: &Machine| {
                 it.node != here.node
-                    && (spec.writes_in_minority()
+                    && (is_traceless
+                        || spec.writes_in_minority()
                         || !it.has_volume_leases()
                         || !here.has_volume_leases())
             };
@@ -125,8 +137,10 @@ impl World {
                 self.answer_volume(at, CHECK_DELAY, VolumeEvent::Copied { volume, to, copied });
             }
             VolumeEffect::Copy { volumes, to, .. } => self.copy_volumes(at, &volumes, &to),
-            VolumeEffect::MarkDiverged { aside, .. } => { machine.volumes.diverged.insert(aside); }
-VolumeEffect::Unpack(copies) => self.unpack_volumes(at, copies),
+            VolumeEffect::MarkDiverged { aside, .. } => {
+                machine.volumes.diverged.insert(aside);
+            }
+            VolumeEffect::Unpack(copies) => self.unpack_volumes(at, copies),
             VolumeEffect::Clear { volume, aside } => {
                 let result = Ok(machine.volumes.clear(&volume, aside).into_iter().collect());
                 self.answer_volume(at, CHECK_DELAY, VolumeEvent::Cleared { volume, result });
