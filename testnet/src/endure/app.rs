@@ -5,6 +5,7 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use rustix::fs::{FlockOperation, flock};
@@ -25,6 +26,9 @@ pub(crate) struct App {
 pub(super) fn true_time() -> i64 {
     clock_gettime(ClockId::Realtime).tv_sec
 }
+
+/// Identifies this process. Process IDs repeat after a reboot.
+static INSTANCE: LazyLock<i64> = LazyLock::new(|| clock_gettime(ClockId::Realtime).tv_nsec);
 
 fn variable(name: &str) -> String {
     std::env::var(name).unwrap_or_default()
@@ -113,7 +117,7 @@ impl App {
                 "{} {} {}",
                 self.version,
                 variable("STARLING_NODE"),
-                std::process::id()
+                *INSTANCE
             ),
         };
         stream.write_all(
