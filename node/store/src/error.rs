@@ -26,8 +26,8 @@ pub enum StoreError {
     },
     /// The file is corrupt.
     #[error(
-        "{path} is damaged ({problem}): restore it from a backup, or start the node once with --recover, \
-         which moves the file aside and starts without its jobs"
+        "{path} is damaged ({problem}): restore it from a backup, or start the node once with --join-file and a token \
+         from another node. A single node needs --recover instead, which moves the file aside and starts without its jobs"
     )]
     Damaged {
         /// The file.
