@@ -197,6 +197,14 @@ pub(crate) async fn volume(args: VolumeArgs) -> Result<ExitCode, CliError> {
             if !yes {
                 confirm(&volume_status::deletion(&client, &name, leftovers).await?)?;
             }
+            let finds_none = leftovers && {
+                let all = client.volume_status().await?;
+                all.items
+                    .iter()
+                    .flat_map(|it| &it.leftovers)
+                    .chain(&all.leftovers)
+                    .all(|it| it.volume != name)
+            };
             let (removed, what) = match (leftovers, force) {
                 (true, _) => (
                     client.remove_volume_leftovers(&name).await?,
@@ -207,6 +215,11 @@ pub(crate) async fn volume(args: VolumeArgs) -> Result<ExitCode, CliError> {
             };
             if json {
                 output::json(&removed)?;
+            } else if finds_none {
+                output::line(&format!(
+                    "nothing was deleted: no reachable node has leftovers of {}",
+                    output::plain(&name)
+                ))?;
             } else {
                 output::line(&format!(
                     "deleted: {what}{}",

@@ -211,7 +211,9 @@ fn table(volumes: &VolumeList, now_ms: u64, style: Style) -> String {
             .into_iter()
             .flatten()
             .cloned();
-        let notes = notes.chain(volume.up_to_date.then(|| "up to date".to_owned()));
+        let notes = notes.chain(
+            (volume.up_to_date && volume.last_error.is_none()).then(|| "up to date".to_owned()),
+        );
         let notes: Vec<String> = notes.chain(volume.leftovers.iter().map(leftover)).collect();
         let (name, node) = (volume.name.clone(), volume.node.label().to_owned());
         rows.row(

@@ -181,5 +181,9 @@ async fn a_removed_volume_is_restored_and_a_former_home_renames_its_own() {
         .await
         .ok();
     assert!(!leftover.exists() && data(&runtimes[1 - at], "log").exists());
+    let again = world
+        .cli(0, &["volume", "rm", "db", "--leftovers", "-y"])
+        .await;
+    assert!(again.ok().contains("nothing was deleted"));
     world.end().await;
 }
