@@ -208,8 +208,8 @@ pub enum VolumeEffect {
     /// Put all these copies where tasks find the volumes, or none of them. Missing content is fetched from other
     /// nodes. Answered by one `Unpacked`, which names the first volume.
     Unpack(Vec<Unpack>),
-    /// Record beside the data that a leftover has writes that a failover should not have lost. It precedes the
-    /// operation that creates the leftover, and is not answered.
+    /// Record beside the data that a leftover has writes that a failover should not have lost. The leftover
+    /// need not exist yet. Not answered.
     #[non_exhaustive]
     MarkDiverged {
         /// The name under which the data will be kept.

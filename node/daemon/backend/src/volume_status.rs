@@ -104,12 +104,17 @@ impl NodeService {
         {
             on_disk = self.volumes.names().await.map_err(ApiError::internal)?;
         }
-        let mut volumes = self.read(move |engine| node_volumes(engine, &on_disk))
+        let mut volumes = self
+            .read(move |engine| node_volumes(engine, &on_disk))
             .await?;
-for leftover in &mut volumes.leftovers {
-leftover.diverged = self.volumes.has_diverged(&leftover.name).await.map_err(ApiError::internal)?;
-}
-Ok(volumes)
+        for leftover in &mut volumes.leftovers {
+            leftover.diverged = self
+                .volumes
+                .has_diverged(&leftover.name)
+                .await
+                .map_err(ApiError::internal)?;
+        }
+        Ok(volumes)
     }
 }
 

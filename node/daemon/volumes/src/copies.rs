@@ -77,8 +77,11 @@ impl VolumeTransfers {
                 tokio::spawn(service.verify(volume, parts, events));
                 return;
             }
-            VolumeEffect::MarkDiverged { aside, .. } => { tokio::spawn(service.mark_diverged(aside)); return; }
-VolumeEffect::Unpack(copies) => async move {
+            VolumeEffect::MarkDiverged { aside, .. } => {
+                tokio::spawn(service.mark_diverged(aside));
+                return;
+            }
+            VolumeEffect::Unpack(copies) => async move {
                 let problem = service.unpack_volumes(&copies).await.err();
                 let volume = copies.first().map(|copy| copy.volume.clone());
                 let volume = volume.unwrap_or_default();
@@ -99,15 +102,17 @@ VolumeEffect::Unpack(copies) => async move {
     }
 
     /// Retries for about nine hours, because the disk may be full.
-async fn mark_diverged(self, leftover: String) {
-for attempt in 0..16 {
-let Err(error) = self.data.mark_diverged(&leftover).await else { return };
-tracing::warn!(leftover, %error, "cannot record that writes were set aside");
-sleep(Duration::from_secs(1 << attempt)).await;
-}
-}
+    async fn mark_diverged(self, leftover: String) {
+        for attempt in 0..16 {
+            let Err(error) = self.data.mark_diverged(&leftover).await else {
+                return;
+            };
+            tracing::warn!(leftover, %error, "cannot record that writes were set aside");
+            sleep(Duration::from_secs(1 << attempt)).await;
+        }
+    }
 
-async fn verify(
+    async fn verify(
         self,
         volume: String,
         parts: Vec<VolumePart>,

@@ -170,17 +170,22 @@ impl VolumeData {
     }
 
     pub(crate) async fn mark_diverged(&self, aside: &str) -> Result<(), String> {
-let (directories, aside) = (self.directories.clone(), aside.to_owned());
-blocking(move || directories.mark_diverged(&aside).map_err(|error| error.to_string())).await
-}
+        let (directories, aside) = (self.directories.clone(), aside.to_owned());
+        blocking(move || {
+            directories
+                .mark_diverged(&aside)
+                .map_err(|error| error.to_string())
+        })
+        .await
+    }
 
-/// Whether a leftover has writes from a time when other data counted, or when its copy was overdue.
-pub async fn has_diverged(&self, leftover: &str) -> Result<bool, String> {
-let (directories, leftover) = (self.directories.clone(), leftover.to_owned());
-blocking(move || Ok(directories.has_diverged(&leftover))).await
-}
+    /// Whether a leftover has writes from a time when other data counted, or when its copy was overdue.
+    pub async fn has_diverged(&self, leftover: &str) -> Result<bool, String> {
+        let (directories, leftover) = (self.directories.clone(), leftover.to_owned());
+        blocking(move || Ok(directories.has_diverged(&leftover))).await
+    }
 
-/// Whether the directory or container volume exists and may have files.
+    /// Whether the directory or container volume exists and may have files.
     pub async fn has_data(&self, name: &str) -> Result<bool, String> {
         let mut found = vec![self.find(name, false, None).await?];
         if self

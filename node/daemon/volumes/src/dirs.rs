@@ -88,27 +88,34 @@ impl VolumeDirs {
                 Err(format!("{}: {error}", directory.display()))
             }
             _ => {
-// Most volumes have no mark, and one without data is never read.
-let _ = fs::remove_file(self.divergence_mark(name));
-Ok(())
-} } }
+                // Most volumes have no mark, and one without data is never read.
+                let _ = fs::remove_file(self.divergence_mark(name));
+                Ok(())
+            }
+        }
+    }
 
-/// A marker file for a leftover that `status` reports. Leftovers in the container runtime have theirs here too.
-fn divergence_mark(&self, leftover: &str) -> PathBuf { self.0.join(format!(".diverged-{leftover}")) }
+    /// A marker file for a leftover that `status` reports. Leftovers in the container runtime have theirs here too.
+    fn divergence_mark(&self, leftover: &str) -> PathBuf {
+        self.0.join(format!(".diverged-{leftover}"))
+    }
 
-pub(crate) fn mark_diverged(&self, aside: &str) -> io::Result<()> {
-self.make_root()?;
-File::create(self.divergence_mark(aside))?;
-File::open(&self.0)?.sync_all()
-}
+    pub(crate) fn mark_diverged(&self, aside: &str) -> io::Result<()> {
+        self.make_root()?;
+        File::create(self.divergence_mark(aside))?;
+        File::open(&self.0)?.sync_all()
+    }
 
-/// Whether a leftover is marked. Its name has got a further number if the marked name was in use.
-pub(crate) fn has_diverged(&self, leftover: &str) -> bool {
-let unnumbered = leftover.rsplit_once('.').map(|it| it.0);
-unnumbered.into_iter().chain([leftover]).any(|it| self.divergence_mark(it).exists())
-}
+    /// Whether a leftover is marked. Its name has got a further number if the marked name was in use.
+    pub(crate) fn has_diverged(&self, leftover: &str) -> bool {
+        let unnumbered = leftover.rsplit_once('.').map(|it| it.0);
+        unnumbered
+            .into_iter()
+            .chain([leftover])
+            .any(|it| self.divergence_mark(it).exists())
+    }
 
-/// The names of all volumes. The error is a message for users.
+    /// The names of all volumes. The error is a message for users.
     pub fn names(&self) -> Result<BTreeSet<String>, String> {
         let entries = match fs::read_dir(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
@@ -319,18 +326,22 @@ mod tests {
     }
 
     #[test]
-fn a_leftover_is_marked_until_it_is_removed() {
-let dir = tempfile::tempdir().unwrap();
-VolumeDirs::of(dir.path()).mark_diverged("db.before-2").unwrap();
-let volumes = VolumeDirs::of(dir.path());
-let marks = || ["db", "db.before-2", "db.before-2.2", "db.before-3"].map(|it| volumes.has_diverged(it));
-assert_eq!(marks(), [false, true, true, false]);
-assert!(volumes.names().unwrap().is_empty());
-volumes.remove("db.before-2").unwrap();
-assert_eq!(marks(), [false; 4]);
-}
+    fn a_leftover_is_marked_until_it_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        VolumeDirs::of(dir.path())
+            .mark_diverged("db.before-2")
+            .unwrap();
+        let volumes = VolumeDirs::of(dir.path());
+        let marks = || {
+            ["db", "db.before-2", "db.before-2.2", "db.before-3"].map(|it| volumes.has_diverged(it))
+        };
+        assert_eq!(marks(), [false, true, true, false]);
+        assert!(volumes.names().unwrap().is_empty());
+        volumes.remove("db.before-2").unwrap();
+        assert_eq!(marks(), [false; 4]);
+    }
 
-#[test]
+    #[test]
     fn creating_an_existing_volume_preserves_its_files() {
         let dir = tempfile::tempdir().unwrap();
         let volumes = VolumeDirs::of(dir.path());

@@ -38,6 +38,8 @@ pub(crate) struct VolumeCopies {
     /// When this node last verified its copy of each volume, and that copy's `taken`.
     pub(crate) verified: BTreeMap<String, (Time, Time)>,
     pub(crate) verifying: Option<VolumeCopy>,
+    /// The forked copy that is being unpacked, and the name of its leftover.
+    pub(crate) rescue: Option<(VolumeCopy, String)>,
 }
 
 /// The previous generation of a copy.

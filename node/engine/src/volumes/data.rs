@@ -40,6 +40,9 @@ pub(crate) struct Record {
     /// The data is at least as new as the copy of this time. Earlier versions did not record it.
     #[serde(rename = "a", skip_serializing_if = "Option::is_none")]
     pub(crate) taken: Option<Time>,
+    /// Open intervals in which no copy was made from this data, around restarts that not all members confirmed.
+    #[serde(rename = "g", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) gaps: Vec<(Time, Time)>,
     /// Tasks need a lease. After an upgrade or a user's override, that begins with the first one.
     #[serde(rename = "l", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_leased: bool,
@@ -177,6 +180,8 @@ pub(crate) struct LocalVolume {
     pub(crate) was_written: bool,
     /// When the last successful copy of this daemon began, in engine time.
     pub(crate) copy_begun: Option<Time>,
+    /// This daemon has begun a copy.
+    pub(crate) has_sent: bool,
 }
 
 impl LocalVolume {

@@ -3,6 +3,7 @@
 mod age;
 mod checks;
 mod copies;
+mod forks;
 mod leases;
 mod moves;
 mod panel;
@@ -157,6 +158,7 @@ impl Manager<'_> {
         if has_copies {
             self.replace_homes();
             self.verify_copies();
+            self.rescue_fork();
         }
         let me = self.gossip.me();
         self.volumes.copies.expire(me, now, &mut self.ctx.fx.saves);
@@ -193,7 +195,10 @@ impl Manager<'_> {
                 self.volume_copied(&volume, to, copied);
             }
             VolumeEvent::Unpacked { volume, problem } => {
-                self.volume_unpacked(&volume, problem);
+                match self.volumes.copies.rescue.take_if(|it| it.1 == volume) {
+                    Some(rescue) => self.fork_unpacked(rescue, problem),
+                    None => self.volume_unpacked(&volume, problem),
+                }
             }
             VolumeEvent::Cleared { volume, result } => self.volume_cleared(&volume, result),
         }

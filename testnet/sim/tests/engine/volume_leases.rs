@@ -236,44 +236,64 @@ fn a_copy_is_restored_only_if_the_data_went_back_with_the_state() {
     }
 }
 
+/// Restores the home from a backup of 200 s ago. It then reaches only `count` nodes, which were off in that time.
+fn restore_beside_uninformed_nodes(size: usize, count: usize) -> Database {
+    let mut spec = database();
+    let policy = spec.volume_copies.get_mut("data").unwrap();
+    (policy.count, policy.lost_after_ms) = (1, None);
+    let mut db = Database::on(size, spec);
+    let mut copies = db.world.engine(db.home).unwrap().volume_copies();
+    let uninformed = others(&db.rest, &[copies.next().unwrap().node])[..count].to_vec();
+    drop(copies);
+    uninformed.iter().for_each(|it| db.world.kill(*it, true));
+    db.world.run_for(10 * SECOND);
+    let machine = &db.world.machines[&db.home];
+    let backup = (machine.disk.rows.clone(), machine.volumes.disk.clone());
+    db.world.run_for(200 * SECOND);
+    db.world.kill(db.home, true);
+    let machine = db.world.machines.get_mut(&db.home).unwrap();
+    (machine.disk.rows, machine.volumes.disk) = backup;
+    db.world.cut(
+        &[&uninformed[..], &[db.home]].concat(),
+        &others(&db.rest, &uninformed),
+    );
+    db.world.boot(db.home);
+    db.world.run_for(20 * SECOND);
+    uninformed.iter().for_each(|it| db.world.boot(*it));
+    db
+}
+
 #[test]
-fn a_restored_home_sends_no_copy_that_outranks_those_of_absent_holders() {
-    // With four members, the home and the witness are no majority.
-    for (size, seconds) in [(3, 8), (4, 60)] {
-        let mut spec = database();
-        let policy = spec.volume_copies.get_mut("data").unwrap();
-        (policy.count, policy.lost_after_ms) = (1, None);
-        let mut db = Database::on(size, spec);
-        let holder = db
-            .world
-            .engine(db.home)
-            .unwrap()
-            .volume_copies()
-            .next()
-            .unwrap()
-            .node;
-        let witness = others(&db.rest, &[holder])[0];
-        db.world.kill(witness, true);
-        db.world.run_for(10 * SECOND);
-        let machine = &db.world.machines[&db.home];
-        let backup = (machine.disk.rows.clone(), machine.volumes.disk.clone());
-        db.world.run_for(200 * SECOND);
-        db.world.kill(db.home, true);
-        let machine = db.world.machines.get_mut(&db.home).unwrap();
-        (machine.disk.rows, machine.volumes.disk) = backup;
-        db.world
-            .cut(&[db.home, witness], &others(&db.rest, &[witness]));
+fn a_restored_home_without_a_majority_sends_no_copy() {
+    let mut db = restore_beside_uninformed_nodes(4, 1);
+    db.world.run_for(60 * SECOND);
+    assert!(db.age_of_copy() > 200 * SECOND);
+    db.world.heal();
+    assert_eq!(db.writers_after(60), [db.home]);
+    assert_eq!(db.events(EventKind::VolumeRestored), 1);
+    assert!(db.age_of_copy() < 7 * SECOND);
+}
+
+#[test]
+fn a_newer_copy_that_appears_late_becomes_a_leftover() {
+    for size in [3, 4] {
+        let mut db = restore_beside_uninformed_nodes(size, size - 2);
+        let restored = db.world.now() - 20 * SECOND;
+        db.world.run_for(8 * SECOND);
+        assert!(db.age_of_copy() > 200 * SECOND);
+        db.world.run_for(60 * SECOND);
+        assert!(db.age_of_copy() < 7 * SECOND);
+        db.world.kill(db.home, false);
         db.world.boot(db.home);
-        db.world.run_for(20 * SECOND);
-        db.world.boot(witness);
-        db.world.run_for(seconds * SECOND);
-        assert!(db.age_of_copy() > 200 * SECOND, "{size}");
         db.world.heal();
-        if size == 4 {
-            assert_eq!(db.writers_after(60), [db.home]);
-            assert_eq!(db.events(EventKind::VolumeRestored), 1);
-            assert!(db.age_of_copy() < 7 * SECOND);
-        }
+        assert_eq!(db.writers_after(60), [db.home]);
+        let written = db.world.machines[&db.home].volumes.disk["data.before-2"]
+            .written
+            .unwrap();
+        assert!((restored - 7 * SECOND..=restored).contains(&written));
+        assert!(db.has_diverged());
+        assert_eq!(db.events(EventKind::VolumeSetAside), 1);
+        assert_eq!(db.world.engine(db.home).unwrap().volume_copies().count(), 1);
     }
 }
 

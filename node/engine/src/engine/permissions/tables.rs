@@ -52,7 +52,10 @@ impl Screen<'_> {
     pub(super) fn may_publish(&self, copy: &VolumeCopy) -> bool {
         let is_reminder = self.volumes.home(&copy.volume) == Some(self.gossip.me())
             && !self.volumes.local.is_current(&copy.volume)
-            && (self.volumes.has_copy(&copy.volume, self.from) || self.owns_user_of(&copy.volume));
+            && (self.volumes.has_copy(&copy.volume, self.from)
+                || self.owns_user_of(&copy.volume)
+                || (self.volumes.copies.at(&copy.volume, self.from).is_some()
+                    && self.volumes.is_fork(copy)));
         self.speaks_for(&copy.volume)
             || (copy.node == self.from && (copy.parts.is_empty() || is_reminder))
     }

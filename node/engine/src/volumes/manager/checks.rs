@@ -85,6 +85,7 @@ impl Manager<'_> {
             self.update(&home.volume, |volume| {
                 let term = is_home.then_some(home.term);
                 let before = std::mem::replace(&mut volume.record.term, term);
+                volume.record.gaps.clear();
                 if is_home {
                     volume.accept(now, date);
                     (

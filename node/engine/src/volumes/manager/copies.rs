@@ -127,10 +127,9 @@ impl Volumes {
                         .is_some_and(|retry| now < *retry)
             });
             !has_failed
-                && !group
-                    .volumes
-                    .iter()
-                    .any(|name| self.quorum.awaits(name, node))
+                && !group.volumes.iter().any(|name| {
+                    self.quorum.awaits(name, node) || self.forks(name).any(|it| it.node == *node)
+                })
         });
         let is_whole = to.len() == count;
         if to
@@ -170,10 +169,12 @@ impl Volumes {
 let host = &gossip.my_fixed().name;
 format!("an unreachable node may have a newer copy; if {host} was not restored from a backup, run `starling volume copy {name} NODE`")
 });
+        let fork = group.volumes.iter().flat_map(|it| self.forks(it)).next().map(|it| format!("the copy on {} has writes that the restored data lacks, and has yet to be set aside", it.host));
         (!has_target)
             .then(|| none.to_owned())
             .or(unconfirmed)
             .or(error)
+            .or(fork)
     }
 }
 
@@ -279,9 +280,7 @@ impl Manager<'_> {
             has_failed: false,
         };
         for name in &volumes {
-            self.update(name, |volume| {
-                volume.record.taken = volume.record.taken.max(Some(sending.taken))
-            });
+            self.note_taken(name, sending.taken);
         }
         self.volumes.copies.sending.push(sending);
         self.ctx.fx.now.push(Effect::Volume(VolumeEffect::Copy {
@@ -307,7 +306,9 @@ impl Manager<'_> {
         {
             return refused(&reason);
         }
-        if volumes.iter().any(|name| self.volumes.is_behind(name)) {
+        if volumes.iter().any(|name| {
+            self.volumes.is_behind(name) || self.volumes.forks(name).any(|it| it.node == to)
+        }) {
             return refused("its data is being compared with its copies; retry in a moment");
         }
         let any = Demand::new(Resources::default()).need();
@@ -433,9 +434,10 @@ impl Manager<'_> {
             let others = self.volumes.copies.of(name);
             let others = others.filter(|copy| copy.is_kept() && !done.to.contains(&copy.node));
             let others = others.filter(|_| done.replaces_others && !done.has_failed);
+            let others = others.filter(|copy| !self.volumes.is_fork(copy));
+            // A removal has the time of its copy, so it spares a later one that this node does not know.
             removals.extend(others.map(|copy| VolumeCopy {
                 term: *term,
-                taken: done.taken,
                 parts: Vec::new(),
                 ..copy.clone()
             }));

@@ -107,6 +107,16 @@ impl Manager<'_> {
             self.ctx.send(from, JobMessage::VolumeCopies(copies));
             return None;
         }
+        let own = self
+            .volumes
+            .copies
+            .at(&volume, self.ctx.me)
+            .filter(|it| it.is_kept() && it.taken < claim.taken);
+        if let Some(copy) = own.filter(|_| claim.usages.is_some()) {
+            // The home may replace it after this first confirmation, unless it has forked.
+            self.ctx
+                .send(from, JobMessage::VolumeCopies(vec![copy.clone()]));
+        }
         let quorum = &mut self.volumes.quorum;
         if quorum
             .votes
