@@ -40,8 +40,8 @@ impl Manager<'_> {
         }
     }
 
-    /// Whether the first copy after the daemon's start has to wait. A holder can confirm the age of the data. Without
-    /// one, a majority has to, and the holders get time to reconnect.
+    /// Whether the first copy after the daemon's start has to wait. The holders get time to reconnect, because any of
+    /// them may have the newest copy. If none answers, a majority has to confirm the age of the data.
     pub(super) fn awaits_holders(
         &self,
         name: &str,
@@ -52,20 +52,18 @@ impl Manager<'_> {
         if volume.is_none_or(|it| it.is_current || it.copy_begun.is_some()) {
             return false;
         }
-        let mut holders = self
-            .volumes
-            .copies_of(name)
-            .map(|it| it.node)
-            .filter(|it| *it != self.ctx.me && counts(it, self.gossip))
-            .peekable();
         let is_implied = |node| {
             self.gossip
-                .member(&node)
+                .member(node)
                 .is_some_and(|it| voters.is_implied(&it))
         };
-        if holders.peek().is_none()
-            || holders.any(|it| state.answers.contains_key(&it) || is_implied(it))
-        {
+        let (answered, silent): (Vec<&_>, Vec<&_>) = self
+            .volumes
+            .copies_of(name)
+            .map(|it| &it.node)
+            .filter(|it| **it != self.ctx.me && counts(it, self.gossip))
+            .partition(|it| state.answers.contains_key(*it) || is_implied(*it));
+        if silent.is_empty() {
             return false;
         }
         let has_waited = self.host.is_leaving()
@@ -73,7 +71,9 @@ impl Manager<'_> {
                 .others
                 .iter()
                 .any(|it| it.state.is_live() && self.now.since(it.since) >= RECONNECT_TIME);
-        !has_waited || !voters.is_majority(|it| state.answers.contains_key(&it.node))
+        !has_waited
+            || (answered.is_empty()
+                && !voters.is_majority(|it| state.answers.contains_key(&it.node)))
     }
 
     /// Ends the wait after a worker's unproven report of a newer copy. Without another admin, that wait would never end.

@@ -165,11 +165,22 @@ impl Volumes {
         let none = "no other node is reachable, can store a copy and meets the job's constraints";
         let error = self.members(group).find_map(|v| v.error.clone());
         let name = &group.volumes[0];
-        let unconfirmed = self.quorum.confirmations.get(name).filter(|it| it.awaits_holders).map(|_| {
-let host = &gossip.my_fixed().name;
-format!("an unreachable node may have a newer copy; if {host} was not restored from a backup, run `starling volume copy {name} NODE`")
-});
-        let fork = group.volumes.iter().flat_map(|it| self.forks(it)).next().map(|it| format!("the copy on {} has writes that the restored data lacks, and has yet to be set aside", it.host));
+        let confirmations = self.quorum.confirmations.get(name);
+        let unconfirmed = confirmations.filter(|it| it.awaits_holders).map(|_| {
+            let host = &gossip.my_fixed().name;
+            format!(
+                "an unreachable node may have a newer copy; if {host} was not restored \
+                 from a backup, run `starling volume copy {name} NODE`"
+            )
+        });
+        let fork = group.volumes.iter().flat_map(|it| self.forks(it)).next();
+        let fork = fork.map(|it| {
+            format!(
+                "the copy on {} has writes that the restored data lacks, \
+                 and has yet to be set aside",
+                it.host
+            )
+        });
         (!has_target)
             .then(|| none.to_owned())
             .or(unconfirmed)
