@@ -104,7 +104,7 @@ impl NodeService {
 
     pub(crate) async fn remove_leftovers(&self, volume: &str) -> Result<(), ApiError> {
         for name in self.leftovers_of(volume).await? {
-            let removed = self.volumes.discard(&name).await;
+            let removed = self.volumes.discard_leftover(&name).await;
             removed.map_err(|problem| storage(&name, &format!("cannot delete it: {problem}")))?;
         }
         Ok(())

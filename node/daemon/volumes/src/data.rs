@@ -244,6 +244,17 @@ impl VolumeData {
         blocking(move || directories.remove(&name)).await
     }
 
+    /// Deletes a leftover with its warning.
+    pub async fn discard_leftover(&self, name: &str) -> Result<(), String> {
+        self.discard(name).await?;
+        let (directories, name) = (self.directories.clone(), name.to_owned());
+        blocking(move || {
+            directories.unmark(&name);
+            Ok(())
+        })
+        .await
+    }
+
     /// The current or latest copy of a volume to a node.
     pub fn transfer(&self, volume: &str, to: NodeId) -> Option<Progress> {
         self.transfers().get(&(volume.to_owned(), to)).cloned()

@@ -87,11 +87,7 @@ impl VolumeDirs {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(format!("{}: {error}", directory.display()))
             }
-            _ => {
-                // Most volumes have no mark, and one without data is never read.
-                let _ = fs::remove_file(self.divergence_mark(name));
-                Ok(())
-            }
+            _ => Ok(()),
         }
     }
 
@@ -104,6 +100,11 @@ impl VolumeDirs {
         self.make_root()?;
         File::create(self.divergence_mark(aside))?;
         File::open(&self.0)?.sync_all()
+    }
+
+    pub(crate) fn unmark(&self, leftover: &str) {
+        // Most leftovers have no mark, and one without data is never read.
+        let _ = fs::remove_file(self.divergence_mark(leftover));
     }
 
     /// Whether a leftover is marked. Its name has got a further number if the marked name was in use.
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leftover_is_marked_until_it_is_removed() {
+    fn a_mark_outlasts_the_clearing_of_its_name() {
         let dir = tempfile::tempdir().unwrap();
         VolumeDirs::of(dir.path())
             .mark_diverged("db.before-2")
@@ -338,6 +339,8 @@ mod tests {
         assert_eq!(marks(), [false, true, true, false]);
         assert!(volumes.names().unwrap().is_empty());
         volumes.remove("db.before-2").unwrap();
+        assert_eq!(marks(), [false, true, true, false]);
+        volumes.unmark("db.before-2");
         assert_eq!(marks(), [false; 4]);
     }
 

@@ -76,6 +76,8 @@ impl Manager<'_> {
             parts: copy.parts.clone(),
             aside: leftover.clone(),
         };
+        // Marked first, so that a crash leaves no leftover without its warning.
+        self.mark_diverged(&copy.volume);
         self.ctx
             .fx
             .now
@@ -113,9 +115,5 @@ impl Manager<'_> {
             "volume {name} on {host} continued from older data than its copy on {holder}; that copy is kept as {aside} on {host}"
         );
         self.report(EventKind::VolumeSetAside, self.ctx.me, detail);
-        self.ctx
-            .fx
-            .now
-            .push(Effect::Volume(VolumeEffect::MarkDiverged { aside }));
     }
 }
