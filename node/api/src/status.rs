@@ -176,10 +176,20 @@ fn volume_problem(volume: &VolumeStatus) -> Option<Problem> {
 }
 
 fn diverged_leftovers(volume: &VolumeStatus) -> impl Iterator<Item = Problem> {
-    volume.leftovers.iter().filter(|it| it.diverged).map(|leftover| {
-let (name, aside, node) = (&volume.name, &leftover.name, leftover.node.label());
-let text = format!("writes to volume {name} were set aside in {aside} on {node}; recover them, then run `starling volume rm {name} --leftovers`");
-Problem { volume: Some(name.clone()), ..Problem::new(HealthLevel::Warning, text) } })
+    let name = &volume.name;
+    let diverged = volume.leftovers.iter().filter(|it| it.diverged);
+    diverged.map(move |leftover| {
+        let (aside, node) = (&leftover.name, leftover.node.label());
+        let text = format!(
+            "writes to volume {name} were set aside in {aside} on {node}; \
+             save them with `starling volume export {aside} FILE --node {node}`, \
+             then run `starling volume rm {name} --leftovers`"
+        );
+        Problem {
+            volume: Some(name.clone()),
+            ..Problem::new(HealthLevel::Warning, text)
+        }
+    })
 }
 
 impl NodeView {

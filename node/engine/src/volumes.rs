@@ -271,7 +271,9 @@ impl Volumes {
             self.get(volume)?.host
         );
         let remedy = if self.copies_of(volume).next().is_none() {
-            format!("no copy exists, so put the data back, or accept the loss with {adopt}")
+            format!(
+                "no copy exists, so put the data back, adopt a leftover that `starling volume ls` lists, or accept the loss with {adopt}"
+            )
         } else if fault == Fault::Replaced {
             format!(
                 "restore a copy with `starling volume promote {volume}`, or keep this data with {adopt}"
