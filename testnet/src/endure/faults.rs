@@ -204,9 +204,7 @@ impl Fault {
             Self::Damage => lab.join(at, &["--recover"]).await?,
             Self::Wipe => {
                 on_data(lab, at, r#"rm -r "$0""#).await?;
-                lab.access
-                    .order(usize::from(at == 0), &format!("nodes rm n{at} --force"))
-                    .await;
+                lab.remove(at).await?;
                 lab.join(at, &[]).await?;
             }
             Self::Clock => set_clock(lab, at, "+0")?,

@@ -314,6 +314,15 @@ mkdir image && cp "$(command -v busybox)" image && tar -cC image . | docker impo
         Ok(machine.disk.recover().await?)
     }
 
+    /// Removes a node without power. On a busy machine its links count as far, so its death takes longer to detect.
+    pub(super) async fn remove(&self, at: usize) -> Result<(), BenchError> {
+        let (admin, line) = (usize::from(at == 0), format!("nodes rm n{at} --force"));
+        until(&format!("n{at} is removed"), async || {
+            self.access.order(admin, &line).await
+        })
+        .await
+    }
+
     pub(super) async fn connected(&self) -> Result<(), BenchError> {
         for at in 0..self.machines.len() {
             until(&format!("n{at} sees all nodes"), async || {
