@@ -17,7 +17,10 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// A formed cluster of machines with four cores each.
 fn cluster(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
-    let mut options = Options::new(nodes);
+    cluster_with(seed, Options::new(nodes))
+}
+
+fn cluster_with(seed: u64, mut options: Options) -> (World, Vec<NodeId>) {
     for machine in &mut options.machines {
         let labels = Capability::ALL.iter();
         machine

@@ -23,6 +23,17 @@ impl Owner {
         let open = self.jobs.open_tasks();
         let job = self.jobs.get_mut(&id).ok_or(CommandError::UnknownJob(id))?;
         check_retryable(job)?;
+        // An owner that was absent keeps its record longer. The others have tombstones by now, which would end the retry.
+        let has_expired = job
+            .finished
+            .is_some_and(|at| ctx.now.since(at) >= ctx.config.retention);
+        if has_expired && job.state.is_over() && job.owners.len() > 1 {
+            Err(SpecError::new(
+                "retry",
+                "the job's results have expired",
+                "submit the job again",
+            ))?;
+        }
         let has_failed = |task: &Task| {
             (task.state == TaskState::Failed && !task.halting) || job.is_skipped(task)
         };

@@ -186,3 +186,25 @@ fn the_work_per_task_does_not_grow_with_the_job() {
         assert!(large < 15 * small, "{small} and {large} events");
     }
 }
+
+#[test]
+fn a_restarted_owner_refuses_a_retry_that_the_others_would_end() {
+    let mut options = Options::new(3);
+    options.config.retention = 60 * SECOND;
+    let (mut world, nodes) = cluster_with(0, options);
+    world.fails = Some(every_tenth);
+    let job = world.submit(nodes[0], array(3, SECOND)).unwrap();
+    await_end(&mut world, job, 20 * SECOND);
+    world.run_for(20 * SECOND);
+    world.kill(nodes[1], false);
+    world.run_for(50 * SECOND);
+    world.boot(nodes[1]);
+    world.run_for(5 * SECOND);
+    assert_eq!(world.records(job).count(), 1);
+    let reply = ask(
+        &mut world,
+        nodes[1],
+        Command::Batch(BatchCommand::Retry(job)),
+    );
+    assert!(reply.unwrap_err().to_string().contains("expired"));
+}
