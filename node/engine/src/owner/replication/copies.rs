@@ -126,6 +126,10 @@ impl Owner {
             if job.actor == ctx.me && job.completion.forgotten_by(peer) {
                 ctx.fx.saves.push(saved::save_job(job).lazy());
                 self.announce_job(id, ctx);
+            } else if job.actor == peer && !job.state.is_over() {
+                // It has lost its record before it could hand the job to the owners.
+                job.refused_by.insert(peer);
+                self.watch_actor(id, ctx);
             }
             return;
         }
