@@ -44,7 +44,14 @@ impl Screen<'_> {
         let has_copy = self.volumes.has_copy(&home.volume, from);
         let uses = self.presented.values();
         let mut uses = uses.filter(|it| it.facts.volumes.contains(&hash) && names(it, &from));
+        // A home whose disk was restored has forgotten that the volume left and returned.
+        let me = Some(self.gossip.me());
+        let is_reminder = home.node == me
+            && self.volumes.home(&home.volume) == me
+            && !self.volumes.local.is_current(&home.volume)
+            && (has_copy || self.owns_user_of(&home.volume));
         self.speaks_for(&home.volume)
+            || is_reminder
             || (home.node == Some(from) && (has_copy || uses.any(|proof| self.is_valid(proof))))
     }
 
