@@ -23,6 +23,12 @@ pub struct Workload {
     pub kind: Kind,
     /// Requests per second, for [`Kind::Requests`].
     pub rate: f64,
+    /// Number of further clients, each of which sends its next request when it has the answer.
+    pub clients: usize,
+    /// The cores that each task of [`Kind::Requests`] uses without requests.
+    pub idle_cpu: f64,
+    /// The bytes per second that each task reads or writes.
+    pub io_rate: u64,
     /// The working set of each task, in bytes.
     pub memory: u64,
     /// Whether a task may also use the unreserved CPU of its machine. Otherwise it gets exactly its reservation.
@@ -56,6 +62,9 @@ impl Workload {
         Self {
             kind,
             rate,
+            clients: 0,
+            idle_cpu: 0.0,
+            io_rate: 0,
             memory: 50 << 20,
             can_burst: false,
             seed: None,

@@ -11,6 +11,8 @@ use crate::truth::log_normal;
 
 /// A request fails if it has been queued at a replica for this many seconds.
 const QUEUE_TIMEOUT: f64 = 10.0;
+/// A client that waits for an answer notices it within this many seconds.
+const CLIENT_STEP: f64 = 0.01;
 
 /// A program that answers requests. Each request takes a worker, computes on one core, and then waits.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -28,6 +30,8 @@ pub struct App {
     pub slow_after: f64,
     /// The time for which a proxy holds a request while it has no replica.
     pub hold: f64,
+    /// Whether every response is a server error.
+    pub is_broken: bool,
 }
 
 impl App {
@@ -40,6 +44,7 @@ impl App {
             workers,
             slow_after,
             hold: 5.0,
+            is_broken: false,
         }
     }
 }
@@ -187,6 +192,8 @@ pub struct Service {
     pub app: App,
     /// Requests per second.
     pub rate: f64,
+    /// Further requests are sent whenever fewer than this many are open.
+    pub clients: usize,
     /// The requests of each minute since time 0.
     pub minutes: Vec<Minute>,
     /// The ingresses, numbered below 64, among which clients choose.
@@ -207,6 +214,7 @@ impl Service {
         Self {
             app,
             rate: 0.0,
+            clients: 0,
             minutes: Vec::new(),
             ingresses: vec![0],
             last_request: None,
@@ -273,6 +281,16 @@ impl Service {
 
     /// Runs until a time, and keeps the counts of the unused replicas for which `keeps` is true.
     pub(crate) fn advance_with(&mut self, to: f64, keeps: impl Fn(usize) -> bool) {
+        while self.clients > 0 && self.now + CLIENT_STEP < to {
+            (self.open()..self.clients).for_each(|_| self.arrive());
+            self.run_until(self.now + CLIENT_STEP);
+        }
+        self.run_until(to);
+        self.replicas
+            .retain(|it| it.reached_by != 0 || it.requests().next().is_some() || keeps(it.key));
+    }
+
+    fn run_until(&mut self, to: f64) {
         for request in std::mem::take(&mut self.held) {
             if self.now - request.arrived > self.app.hold {
                 request.fail(&mut self.minutes);
@@ -290,8 +308,6 @@ impl Service {
         for replica in &mut self.replicas {
             replica.advance(self.now, &self.app, &mut self.minutes);
         }
-        self.replicas
-            .retain(|it| it.reached_by != 0 || it.requests().next().is_some() || keeps(it.key));
     }
 
     /// Adds a request now.

@@ -35,6 +35,8 @@ pub(super) struct Loads {
     pub(super) ingresses: Vec<(u32, u32)>,
     /// The state of each machine. Empty in a world without workloads.
     pub(super) hosts: Vec<Host>,
+    /// The placements that were out of service at the last measurement, each with the machine of its acting owner.
+    withdrawn: BTreeMap<(TaskId, Epoch), u32>,
 }
 
 #[derive(Clone, Copy)]
@@ -83,6 +85,10 @@ pub(super) struct Instance {
     /// Its CPU time, and that at the last measurement.
     cpu: f64,
     measured_cpu: f64,
+    /// The part of its CPU time that no request caused.
+    idle_cpu: f64,
+    /// Number of responses that it streams to the first ingress.
+    streams: u32,
     /// The time that it has lost because it had fewer cores than it can use.
     lost: f64,
     /// The counts of each ingress when its daemon last started.
@@ -105,6 +111,8 @@ impl Instance {
             work: 0.0,
             cpu: 0.0,
             measured_cpu: 0.0,
+            idle_cpu: 0.0,
+            streams: 0,
             lost: 0.0,
             forgotten: BTreeMap::new(),
             ready,
@@ -312,6 +320,16 @@ impl World {
         }
     }
 
+    /// Sets the number of long responses that each present task of a workload is sending.
+    ///
+    /// # Panics
+    /// Panics if no workload has this name.
+    pub fn set_streams(&mut self, name: &str, streams: u32) {
+        for instance in &mut self.loads.list[self.loads.by_name[name]].instances {
+            instance.streams = streams;
+        }
+    }
+
     pub(super) fn seconds(&self) -> f64 {
         self.now.since(Time::ZERO).as_secs_f64()
     }
@@ -424,7 +442,12 @@ impl World {
             Kind::Compute(_) => {}
             Kind::Requests(_) => {
                 let is_ready = instance.ready <= self.now && !runs.is_stopping();
+                let withdrawer = self.loads.withdrawn.get(&(task, epoch));
+                let mut avoided_by = 0;
                 for (bit, (ingress, _)) in self.loads.ingresses.iter().enumerate() {
+                    avoided_by |= u64::from(
+                        withdrawer.is_some_and(|it| self.network.connects(*ingress, *it)),
+                    ) << bit;
                     instance.reached_by |=
                         u64::from(is_ready && self.network.connects(*ingress, at)) << bit;
                 }
@@ -432,7 +455,7 @@ impl World {
                     instance.key,
                     instance.cores,
                     instance.speed,
-                    instance.reached_by,
+                    instance.reached_by & !avoided_by,
                 );
             }
         }
@@ -457,6 +480,7 @@ impl World {
             app.hold = WAKE_TIMEOUT;
         }
         (load.service.app, load.service.rate) = (app, load.workload.rate);
+        load.service.clients = load.workload.clients;
         let ingresses = self.loads.ingresses.iter().enumerate();
         let live = ingresses.filter(|(_, (at, _))| self.machines.at(*at).is_up());
         load.service.ingresses.clear();
@@ -473,7 +497,11 @@ impl Running {
             self.reserved += instance.reserved * now.since(self.since).as_secs_f64();
             let before = instance.cpu;
             match &self.workload.kind {
-                Kind::Requests(_) => instance.cpu = self.service.cpu(instance.key),
+                Kind::Requests(_) => {
+                    instance.idle_cpu +=
+                        self.workload.idle_cpu * now.since(self.since).as_secs_f64();
+                    instance.cpu = self.service.cpu(instance.key) + instance.idle_cpu;
+                }
                 Kind::Compute(program) => {
                     let passed = now.since(self.since.max(instance.ready)).as_secs_f64();
                     let cores = instance.cores.min(program.max_cores());

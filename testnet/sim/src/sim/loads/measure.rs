@@ -71,6 +71,11 @@ impl World {
     /// Runs all workloads, and reports on them.
     pub(in crate::sim) fn measure_loads(&mut self) {
         self.push(self.now + MEASUREMENT_INTERVAL, 0, Action::Measure);
+        self.loads.withdrawn.clear();
+        for (at, machine) in (0..).zip(&self.machines) {
+            let leaving = machine.engine.iter().flat_map(|it| it.leaving());
+            self.loads.withdrawn.extend(leaving.map(|it| (it, at)));
+        }
         let mut readings: BTreeMap<u32, Readings> = BTreeMap::new();
         for index in 0..self.loads.list.len() {
             self.run_load(index);
@@ -147,7 +152,8 @@ impl World {
         for load in &mut self.loads.list {
             for instance in &mut load.instances {
                 let (host, task, epoch) = instance.placement;
-                let counts = load.service.counts(instance.key, ingress);
+                let mut counts = load.service.counts(instance.key, ingress);
+                counts.open += instance.streams * u32::from(ingress == 0);
                 if has_restarted {
                     // The open requests are counted again.
                     let mut forgotten = counts;
