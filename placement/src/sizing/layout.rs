@@ -114,8 +114,12 @@ pub fn adjust(replicas: &[Replica], need: &Requirement, limits: &Limits) -> Adju
         largest: layout.largest(),
         ..Adjustment::default()
     };
+    if need.knee.is_some() && layout.capacity() < need.cores {
+        // Requests are routed by size, so oversized tasks would leave none to those that are added.
+        layout.trim();
+    }
     let mut unlimited = Layout {
-        replicas: replicas.to_vec(),
+        replicas: layout.replicas.clone(),
         need,
         limits,
     };
@@ -274,12 +278,17 @@ impl Layout<'_> {
         others.capacity()
     }
 
-    /// Gives back capacity above `peak`, slowest node first. Returns the position of a replica to remove.
-    fn shrink(&mut self, peak: f64) -> Option<usize> {
+    /// Gives back the sizes that tasks cannot use.
+    fn trim(&mut self) {
         for at in 0..self.replicas.len() {
             let Replica { size, speed, .. } = self.replicas[at];
             self.replicas[at].size = size.min(self.largest().max(self.smallest(speed)));
         }
+    }
+
+    /// Gives back capacity above `peak`, slowest node first. Returns the position of a replica to remove.
+    fn shrink(&mut self, peak: f64) -> Option<usize> {
+        self.trim();
         let capacity = self.capacity();
         let surplus = capacity - (1.0 + TOLERANCE) * peak;
         let replicas = self.replicas.iter().enumerate();
@@ -299,7 +308,11 @@ impl Layout<'_> {
                 || self.most_without(*at) >= HEADROOM * peak
         });
         let (at, &Replica { size, speed, .. }) = leaving.or(largest)?;
-        if leaving.is_some() && self.worth(size, speed) <= surplus {
+        // The others replace a tiny task by growing.
+        let is_tiny = self.need.knee.is_none()
+            && cores(size) < 0.1
+            && self.most_without(at) >= HEADROOM * peak;
+        if leaving.is_some() && (is_tiny || self.worth(size, speed) <= surplus) {
             return Some(at);
         }
         if surplus > (2.0 * TOLERANCE * capacity).max(self.worth(20, speed)) {

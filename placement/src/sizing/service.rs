@@ -1,5 +1,9 @@
 //! The CPU that a service needs for its target, by square-root staffing with a margin that feedback tunes.
 
+mod knee;
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -38,14 +42,10 @@ const SATURATED: f64 = 0.7;
 /// The same once a knee is known. A task near its knee is slowed by its size too, so a weaker test would lower the knee
 /// again and again.
 const IDLE: f64 = 0.5;
-/// Use above the knee raises it by a tenth of the difference, and by half if it is this many times the knee.
-const FAR_ABOVE: f64 = 1.4;
 /// The load exceeds the ready tasks if it is more than this part of their capacity.
 const OVERLOADED: f64 = 0.95;
 /// A task is large enough for an average request to compute for at most this part of the target.
 const COMPUTE_SHARE: f64 = 0.2;
-/// The least knee in cores.
-const MIN_KNEE: f64 = 0.0005;
 
 /// The quantity that a service's target limits.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -75,6 +75,8 @@ pub struct Activity {
     pub slow: f64,
     /// Open requests that are older than the target.
     pub overdue: f64,
+    /// Open requests and connections at the end of the period.
+    pub open: f64,
 }
 
 /// The values that a controller has learned.
@@ -117,10 +119,33 @@ struct Window {
     /// Core-seconds that were used, and that the tasks could have used.
     used: f64,
     usable: f64,
+    /// The measured core-seconds of the least busy task of each period.
+    least_used: f64,
+    /// The seconds of all tasks, and the same weighted by their speed.
+    task_seconds: f64,
+    speed_seconds: f64,
+    /// The seconds for which requests were open.
+    open: f64,
+    /// Whether a task had several requests open at once.
+    has_overlap: bool,
     /// Whether the required capacity was not available.
     is_short: bool,
     /// Whether the load exceeded the ready tasks, as it does after a jump until new tasks have started.
     is_overloaded: bool,
+}
+
+impl Window {
+    /// Adds one period of a task.
+    fn add(&mut self, task: &Activity, knee: f64) {
+        self.done += task.done;
+        self.slow += task.slow;
+        self.used += task.used * PERIOD;
+        self.usable += task.size.min(knee) * PERIOD;
+        self.task_seconds += PERIOD;
+        self.speed_seconds += task.speed * PERIOD;
+        self.open += task.open * PERIOD;
+        self.has_overlap |= task.open > 1.0;
+    }
 }
 
 /// A run of missed windows.
@@ -133,6 +158,8 @@ struct Streak {
     was_overloaded: bool,
     /// Number of the latest windows that were missed with ample capacity.
     futile: u32,
+    /// Whether more tasks were tried.
+    has_tried_knee: bool,
 }
 
 /// Estimates a service's need from the activity of its tasks.
@@ -153,6 +180,7 @@ pub struct ServiceController {
     window: Window,
     streak: Option<Streak>,
     has_judged: bool,
+    can_add_tasks: bool,
     peaks: VecDeque<(f64, f64)>,
 }
 
@@ -179,6 +207,7 @@ impl ServiceController {
             window: Window::default(),
             streak: None,
             has_judged: false,
+            can_add_tasks: false,
             peaks: VecDeque::new(),
         }
     }
@@ -223,8 +252,18 @@ impl ServiceController {
         self.window.is_short = true;
     }
 
+    /// Sets whether the service could have more tasks than it has.
+    #[doc(hidden)]
+    pub const fn allow_more_tasks(&mut self, is_allowed: bool) {
+        self.can_add_tasks = is_allowed;
+    }
+
     /// Adds one period with the activity of each ready task, by index.
     pub fn step(&mut self, tasks: &[(u32, Activity)]) -> Requirement {
+        let least = tasks.iter().map(|(_, it)| it.used).reduce(f64::min);
+        self.window.least_used += least.unwrap_or(0.0) * PERIOD;
+        let tasks = tasks.iter().map(|(index, it)| (*index, self.nominal(*it)));
+        let tasks = &tasks.collect::<Vec<_>>();
         let sum = |of: fn(&Activity) -> f64| tasks.iter().map(|(_, task)| of(task)).sum::<f64>();
         let (done, overdue, work) = (
             sum(|it| it.done),
@@ -238,7 +277,7 @@ impl ServiceController {
         self.follow_rate(arrived);
         // The CPU use of an idle service is not the cost of its next request.
         let is_idle = arrived + done + overdue == 0.0;
-        if !is_idle && !self.is_futile() {
+        if !is_idle && !self.is_futile() && !self.counts_requests() {
             let keep = 1.0 - PERIOD / COST_MEMORY;
             (self.work, self.done) = (keep * self.work + work * PERIOD, keep * self.done + done);
             self.tuning.cost = Some(self.work / self.done.max(1.0));
@@ -247,15 +286,10 @@ impl ServiceController {
         let knee = self.tuning.knee.unwrap_or(f64::INFINITY);
         let window = &mut self.window;
         window.seconds += PERIOD;
-        (window.arrived, window.done) = (window.arrived + arrived, window.done + done);
-        (window.slow, window.used) = (
-            window.slow + sum(|it| it.slow),
-            window.used + sum(|it| it.used) * PERIOD,
-        );
-        window.usable += tasks
-            .iter()
-            .map(|(_, task)| task.size.min(knee) * PERIOD)
-            .sum::<f64>();
+        window.arrived += arrived;
+        for (_, task) in tasks {
+            window.add(task, knee);
+        }
         let capacity = tasks.iter().map(|(_, it)| it.size.min(knee) * it.speed);
         window.is_overloaded |= matches!(self.goal, Goal::Latency(_))
             && self.rate * self.tuning.cost.unwrap_or(0.0) > OVERLOADED * capacity.sum::<f64>();
@@ -286,39 +320,6 @@ impl ServiceController {
         self.rate = self.rate.max(rate);
     }
 
-    /// A task that falls behind for three periods and leaves its cores idle cannot use more than it does.
-    fn find_knee(&mut self, tasks: &[(u32, Activity)], is_below_rate: bool) {
-        let mut before = std::mem::take(&mut self.recent);
-        for (index, task) in tasks {
-            let mut periods = before.remove(index).unwrap_or_default();
-            periods.push_back(*task);
-            if periods.len() > 3 {
-                periods.pop_front();
-            }
-            let sum = |of: fn(&Activity) -> f64| periods.iter().map(of).sum::<f64>();
-            let (used, arrived) = (sum(|it| it.used) / 3.0, sum(|it| it.arrived));
-            let is_behind = match self.goal {
-                Goal::Latency(_) => {
-                    arrived - sum(|it| it.done) > 2.0 * libm::sqrt(arrived)
-                        && periods[0].overdue > 0.0
-                        && task.overdue > 0.0
-                }
-                Goal::Rate(_) => is_below_rate && periods.iter().all(|it| it.done > 0.0),
-            };
-            let knee = self.tuning.knee.unwrap_or(f64::INFINITY);
-            if periods.len() == 3 && !self.is_futile() {
-                let idle_below = if knee.is_finite() { IDLE } else { SATURATED };
-                if used > knee {
-                    let weight = if used > FAR_ABOVE * knee { 0.5 } else { 0.1 };
-                    self.tuning.knee = Some(knee + weight * (used - knee));
-                } else if is_behind && used < idle_below * periods[0].size.min(knee) {
-                    self.tuning.knee = Some(used.max(MIN_KNEE));
-                }
-            }
-            self.recent.insert(*index, periods);
-        }
-    }
-
     /// Ends a complete window, and tunes the margin by its result.
     fn judge(&mut self, tasks: usize, overdue: f64) {
         let window = self.window;
@@ -334,6 +335,7 @@ impl ServiceController {
         }
         self.window = Window::default();
         self.has_judged |= window.arrived > 0.0;
+        self.revise_knee(&window);
         let is_missed = match self.goal {
             Goal::Latency(_) => window.slow.max(overdue) > (0.05 * window.arrived).max(1.0),
             Goal::Rate(_) => window.done + 1.0 < 0.98 * window.arrived,
@@ -355,6 +357,11 @@ impl ServiceController {
             (self.streak, self.proven) = (None, self.tuning);
             return;
         }
+        self.on_missed(&window, tasks, is_busy);
+    }
+
+    /// Asks for more capacity after a missed window, unless that has proved futile.
+    fn on_missed(&mut self, window: &Window, tasks: usize, is_busy: bool) {
         let (used, usable) = (window.used / window.seconds, window.usable / window.seconds);
         let was_futile = self.is_futile();
         let streak = self.streak.get_or_insert_with(|| Streak {
@@ -368,6 +375,7 @@ impl ServiceController {
         if was_futile {
             if retries {
                 (streak.futile, streak.first) = (0, (tasks, used, usable));
+                streak.has_tried_knee = false;
             }
             return;
         }
@@ -378,6 +386,20 @@ impl ServiceController {
             has_doubled_in_vain || has_grown_idle || (self.tuning.margin >= MAX_MARGIN && !is_busy);
         streak.futile = if is_ample { streak.futile + 1 } else { 0 };
         let was_overloaded = std::mem::replace(&mut streak.was_overloaded, window.is_overloaded);
+        let is_waiting = is_repeated
+            && (used < IDLE * usable || has_grown_idle)
+            && !window.is_overloaded
+            && !was_overloaded;
+        let before = *streak;
+        if is_waiting && !before.has_tried_knee && self.try_knee(window) {
+            self.streak = Some(Streak {
+                first: (tasks, used, used),
+                futile: 0,
+                has_tried_knee: true,
+                ..before
+            });
+            return;
+        }
         // A larger margin does not cure a shortage, and hardly a jump in the load. For idle tasks the question is settled
         // sooner.
         let steps = match (is_repeated, is_busy) {
@@ -420,108 +442,5 @@ impl ServiceController {
             least,
             knee,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// One period of a task with 4 cores, whose requests cost 0.1 s.
-    fn period(arrived: f64, done: f64, slow: f64) -> [(u32, Activity); 1] {
-        let (used, overdue) = (done * 0.1 / PERIOD, arrived - done);
-        [(
-            0,
-            Activity {
-                size: 4.0,
-                speed: 1.0,
-                used,
-                arrived,
-                done,
-                slow,
-                overdue,
-            },
-        )]
-    }
-
-    fn steady() -> ServiceController {
-        let mut controller = ServiceController::new(Goal::Latency(1.0), Tuning::default());
-        for _ in 0..60 {
-            controller.step(&period(20.0, 20.0, 0.0));
-        }
-        controller
-    }
-
-    #[test]
-    fn a_burst_counts_at_once_and_is_held_for_a_minute() {
-        let mut controller = steady();
-        let usual = controller.step(&period(20.0, 20.0, 0.0));
-        assert!((usual.cores - 2.11).abs() < 0.02, "{usual:?}");
-        controller.step(&period(60.0, 60.0, 0.0));
-        assert!((controller.step(&period(60.0, 60.0, 0.0)).load - 3.0).abs() < 1e-6);
-        let later = controller.step(&period(20.0, 20.0, 0.0));
-        assert!(
-            later.peak.is_some_and(|(cores, _)| cores > 4.8),
-            "{later:?}"
-        );
-        controller.interrupt();
-        assert_eq!(controller.step(&period(20.0, 20.0, 0.0)).peak, None);
-    }
-
-    #[test]
-    fn a_rise_by_two_thirds_is_followed_within_six_seconds() {
-        let mut controller = steady();
-        let rates = [(); 3].map(|()| controller.step(&period(33.0, 33.0, 0.0)).rate);
-        assert!(rates[0] < 11.0 && rates[2] > 16.0, "{rates:?}");
-    }
-
-    #[test]
-    fn a_jump_in_the_load_hardly_raises_the_margin() {
-        let mut controller = steady();
-        let before = controller.tuning().margin;
-        for _ in 0..20 {
-            controller.step(&period(160.0, 80.0, 80.0));
-        }
-        let margin = controller.tuning().margin;
-        assert!(margin < before + 0.2, "{before} became {margin}");
-    }
-
-    #[test]
-    fn slow_requests_of_busy_tasks_raise_the_margin_before_a_window_is_missed() {
-        let margins = [0.0, 2.0].map(|slow| {
-            let mut controller = steady();
-            for _ in 0..60 {
-                controller.step(&period(60.0, 60.0, slow));
-            }
-            assert_eq!(controller.missed_for(), Some(0.0));
-            controller.tuning().margin
-        });
-        assert!(margins[0] < 1.0 && margins[1] > 1.4, "{margins:?}");
-    }
-
-    #[test]
-    fn a_task_that_falls_behind_with_idle_cores_shows_its_knee() {
-        let mut controller = steady();
-        let knees = [(); 3].map(|()| controller.step(&period(40.0, 20.0, 0.0)).knee);
-        assert_eq!(knees, [None, None, Some(1.0)]);
-    }
-
-    #[test]
-    fn a_margin_that_does_not_help_is_given_back() {
-        let mut controller = steady();
-        let margin = controller.tuning().margin;
-        let steps = (0..100).position(|_| {
-            controller.step(&period(20.0, 20.0, 20.0));
-            controller.is_futile()
-        });
-        assert!(steps.is_some_and(|steps| steps > 60), "{steps:?}");
-        assert!((controller.tuning().margin - margin).abs() < 1e-9);
-        for _ in 0..10 {
-            controller.step(&period(20.0, 20.0, 0.0));
-        }
-        assert_eq!(
-            (controller.is_futile(), controller.missed_for()),
-            (false, Some(0.0))
-        );
     }
 }

@@ -3,6 +3,7 @@
 mod deadlines;
 mod faults;
 mod invariants;
+mod ordinary;
 mod services;
 mod sleep;
 

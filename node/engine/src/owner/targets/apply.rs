@@ -329,6 +329,7 @@ impl Owner {
                 false => size.cpu - size.cpu / 2,
             };
         } else if !sizes.is_empty()
+            && job.placed_count() + job.counts.ended() >= job.wanted()
             && self.scheduler.queued(&key).is_empty()
             && !self.workloads.has_moves(id)
         {

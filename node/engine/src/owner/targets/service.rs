@@ -156,6 +156,7 @@ fn activity(job: &Job, meters: &Meters, goal: Goal, ctx: &Ctx<'_>) -> Vec<(u32, 
                     rates.done
                 };
             activity.overdue = meter.report.counts.overdue.into();
+            activity.open = meter.report.counts.open.into();
             let serves = task.is_some_and(|task| task.ready_since.is_some())
                 || activity.arrived + activity.done > 0.0;
             serves.then(|| (task.map_or(!index, |_| index), activity))

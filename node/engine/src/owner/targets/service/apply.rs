@@ -111,6 +111,10 @@ impl Owner {
         ctx: &mut Ctx<'_>,
     ) -> Option<Shortfall> {
         let mut fleet = self.fleet(id, &supervision.meters, scaler, ctx)?;
+        let most = fleet.limits.count.max.unwrap_or(u32::MAX) as usize;
+        scaler
+            .controller
+            .allow_more_tasks(fleet.replicas.len() < most);
         let mut change = adjust(&fleet.replicas, &scaler.need, &fleet.limits);
         if change.added > 0 {
             let job = self.jobs.get(&id)?;
@@ -225,9 +229,11 @@ impl Owner {
             && scaler.need.load > 0.0
         {
             scaler.next_learning = ctx.now + LEARNING_INTERVAL;
+            // A knee in requests means nothing without its cost.
+            let knee = tuning.knee.filter(|_| !scaler.controller.counts_requests());
             let values = [
                 (SizeColumn::Need, Some(scaler.need.cores)),
-                (SizeColumn::Knee, tuning.knee),
+                (SizeColumn::Knee, knee),
             ];
             self.targets
                 .measured

@@ -1,0 +1,53 @@
+//! Programs that wait more than they compute, fail, or are nearly idle.
+
+use starling_wire::sizing::AUTO_CPU;
+
+use super::*;
+
+fn automatic() -> Sizing {
+    let mut sizing = p95();
+    sizing.cpu = Some(AUTO_CPU);
+    sizing
+}
+
+/// Submits the service `web` to a cluster of two nodes.
+fn start(workload: Workload, sizing: Sizing) -> (World, JobId) {
+    let (mut world, nodes) = cluster(2, 1);
+    let spec = job_for(&mut world, "web", workload, sizing);
+    let job = world.submit(nodes[0], spec).unwrap();
+    (world, job)
+}
+
+/// A task answers ten requests a second, and uses as much CPU in the background as for them.
+fn two_workers(rate: f64, clients: usize) -> Workload {
+    let mut workload = Workload::requests(App::new(0.001, 0.2, 2, 0.5), rate);
+    (workload.clients, workload.idle_cpu, workload.can_burst) = (clients, 0.01, true);
+    workload
+}
+
+#[test]
+fn a_steady_queue_adds_tasks() {
+    for (rate, clients) in [(0.0, 10), (8.0, 0)] {
+        let (mut world, job) = start(two_workers(rate, clients), automatic());
+        world.run_for(5 * MINUTE);
+        assert_met(&world, job, 3);
+        assert!(millicores(&world) < 500, "{}", explain(&world, job));
+        world.set_workload("web", two_workers(1.0, 0));
+        world.run_for(5 * MINUTE);
+        assert_eq!(count(&world), 1, "{}", explain(&world, job));
+    }
+}
+
+#[test]
+fn tasks_that_do_not_shorten_the_wait_are_removed() {
+    let mut workload = Workload::requests(App::new(0.001, 0.8, 64, 0.5), 0.0);
+    (workload.clients, workload.can_burst) = (10, true);
+    let (mut world, job) = start(workload, automatic());
+    world.run_for(6 * MINUTE);
+    assert_eq!(
+        (count(&world), shortfall(&world, job)),
+        (1, Some(Shortfall::NotCpuBound)),
+        "{}",
+        explain(&world, job)
+    );
+}
