@@ -17,6 +17,10 @@ pub use traffic::{Latencies, RequestCounts};
 
 use serde::{Deserialize, Serialize};
 
+/// A service that uses fewer cores than this is quiet. A high CPU weight keeps it fast, instead of a reservation.
+#[doc(hidden)]
+pub const QUIET: f64 = 0.1;
+
 /// Converts millicores to cores.
 pub fn cores(millis: u32) -> f64 {
     f64::from(millis) / 1e3

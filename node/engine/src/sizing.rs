@@ -82,8 +82,10 @@ pub struct Resize {
     pub task: TaskId,
     /// The epoch of its placement.
     pub epoch: Epoch,
-    /// The new reservation. The task's CPU weight follows it.
+    /// The new reservation.
     pub size: Resources,
+    /// The CPU weight in millicores. It exceeds the reservation while a task with a `p95` target is quiet.
+    pub weight: u32,
     /// The hard CPU limit in millicores. `None` is unlimited.
     pub cpu_limit: Option<u32>,
     /// The hard memory limit in bytes. `None` is unlimited. An executor ignores a limit below the task's present one.

@@ -7,6 +7,8 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use super::QUIET;
+
 /// The seconds between two steps.
 const PERIOD: f64 = ServiceController::PERIOD.as_secs_f64();
 /// Capacity is given back when it was not needed in this many steps (a minute).
@@ -46,6 +48,8 @@ const IDLE: f64 = 0.5;
 const OVERLOADED: f64 = 0.95;
 /// A task is large enough for an average request to compute for at most this part of the target.
 const COMPUTE_SHARE: f64 = 0.2;
+/// The most cores of a task that count as its idle use. More may belong to its start.
+const MAX_IDLE_USE: f64 = 0.05;
 
 /// The quantity that a service's target limits.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -103,7 +107,7 @@ pub struct Requirement {
     pub cores: f64,
     /// The highest `cores` and `load` of the last minute. `None` if measurements were missing in it.
     pub peak: Option<(f64, f64)>,
-    /// The size below which a single request would be too slow.
+    /// The size below which a single request would be too slow. It is lower for a quiet service.
     pub least: f64,
     /// The most cores that one task can use.
     pub knee: Option<f64>,
@@ -175,6 +179,8 @@ pub struct ServiceController {
     /// Decaying sums of CPU seconds on the fastest platform, and of answered requests.
     work: f64,
     done: f64,
+    /// The cores that the tasks use without requests. It fades while there is no idle period.
+    idle_use: f64,
     /// The last three periods of each task.
     recent: BTreeMap<u32, VecDeque<Activity>>,
     window: Window,
@@ -203,6 +209,7 @@ impl ServiceController {
             arrivals: VecDeque::new(),
             work: done * tuning.cost.unwrap_or(0.0),
             done,
+            idle_use: 0.0,
             recent: BTreeMap::new(),
             window: Window::default(),
             streak: None,
@@ -277,8 +284,17 @@ impl ServiceController {
         self.follow_rate(arrived);
         // The CPU use of an idle service is not the cost of its next request.
         let is_idle = arrived + done + overdue == 0.0;
+        let keep = 1.0 - PERIOD / COST_MEMORY;
+        self.idle_use = match self.tuning.knee {
+            // A knee includes the idle use.
+            Some(_) => 0.0,
+            None if is_idle => self
+                .idle_use
+                .midpoint(sum(|it| it.used.min(MAX_IDLE_USE) * it.speed)),
+            None => (keep * self.idle_use).min(work),
+        };
         if !is_idle && !self.is_futile() && !self.counts_requests() {
-            let keep = 1.0 - PERIOD / COST_MEMORY;
+            let work = work - self.idle_use;
             (self.work, self.done) = (keep * self.work + work * PERIOD, keep * self.done + done);
             self.tuning.cost = Some(self.work / self.done.max(1.0));
         }
@@ -420,18 +436,22 @@ impl ServiceController {
         let load = self.rate * cost.unwrap_or(0.0);
         let bursts = margin * libm::sqrt(load * knee.map_or(1.0, |knee| knee.min(1.0)));
         let backlog = load.min(overdue * cost.unwrap_or(0.0) / CATCH_UP);
-        let cores = (load + bursts + backlog).max(background);
+        let cores = (self.idle_use + load + bursts + backlog).max(background);
         if self.peaks.len() == HOLD_STEPS {
             self.peaks.pop_front();
         }
         // The capacity for a backlog is not kept when that is gone.
         self.peaks
-            .push_back(((load + bursts).max(background), load));
+            .push_back(((self.idle_use + load + bursts).max(background), load));
         let peak = self.peaks.iter().fold((cores, load), |peak, it| {
             (peak.0.max(it.0), peak.1.max(it.1))
         });
         let least = match (self.goal, cost) {
-            (Goal::Latency(target), Some(cost)) => cost / (COMPUTE_SHARE * target),
+            (Goal::Latency(target), Some(cost)) => {
+                let activity = (peak.1 / QUIET).min(1.0);
+                activity * activity * (cost / (COMPUTE_SHARE * target)).min(1.0)
+            }
+            (Goal::Latency(_), None) => 0.0,
             _ => knee.map_or(0.1, |knee| knee.min(0.1)),
         };
         Requirement {

@@ -513,7 +513,7 @@ impl Driver {
                 }
                 Effect::Resize(to) => {
                     self.launch();
-                    let limits = TaskLimits::new(to.size.cpu, to.cpu_limit, to.memory_limit);
+                    let limits = TaskLimits::new(to.weight, to.cpu_limit, to.memory_limit);
                     self.parts.stage.resize((to.task, to.epoch), limits);
                 }
                 Effect::Lease { task, epoch, until } => {

@@ -29,6 +29,8 @@ use meter::UsageMeter;
 
 /// Maximum number of tasks in one usage report.
 const MAX_REPORTS: usize = 32;
+/// The CPU weight of a quiet task with a `p95` target, in millicores.
+const QUIET_WEIGHT: u32 = 1_000;
 
 /// The sizing state that belongs to no single allocation.
 #[derive(Debug, Default)]
@@ -75,7 +77,7 @@ impl Host {
         held.cpu.set_limit(spec.cpu_limit);
         if !spec.sizing.is_default() {
             held.usage.get_or_insert_default().applied =
-                Some((spec.need, spec.cpu_limit, spec.memory_limit));
+                Some((spec.need, spec.need.cpu, spec.cpu_limit, spec.memory_limit));
             let most = spec
                 .cpu_limit
                 .unwrap_or(u32::MAX)
@@ -227,17 +229,25 @@ impl Host {
             true => self.sizer.starved.remove(&task),
             false => self.sizer.starved.insert(task),
         };
-        let applied = &mut held.usage.get_or_insert_default().applied;
+        let meter = held.usage.get_or_insert_default();
+        let weight = match (spec.sizing.target, spec.sizing.cpu) {
+            (Some(PerformanceTarget::P95(_)), Some(range)) if !meter.is_busy => {
+                size.cpu.max(range.limit(QUIET_WEIGHT))
+            }
+            _ => size.cpu,
+        };
+        let applied = &mut meter.applied;
         // No limit is the highest limit.
         let memory_limit = applied.map_or(spec.memory_limit, |(.., limit)| {
             Some(limit?.max(spec.memory_limit?))
         });
-        let next = (size, spec.cpu_limit, memory_limit);
+        let next = (size, weight, spec.cpu_limit, memory_limit);
         if applied.replace(next) != Some(next) {
             ctx.fx.now.push(Effect::Resize(Resize {
                 task,
                 epoch,
                 size,
+                weight,
                 cpu_limit: spec.cpu_limit,
                 memory_limit,
             }));

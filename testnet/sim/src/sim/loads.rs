@@ -74,6 +74,8 @@ pub(super) struct Instance {
     /// The cores that it reserves and those that it may use.
     reserved: f64,
     cores: f64,
+    /// Its CPU weight in millicores, once it has been resized.
+    weight: u32,
     /// The speed of a core, and the factor in it that belongs to this placement.
     speed: f64,
     luck: f64,
@@ -104,6 +106,7 @@ impl Instance {
             key,
             reserved: 0.0,
             cores: 0.0,
+            weight: 0,
             speed: 0.0,
             luck: 1.0,
             reached_by: 0,
@@ -129,7 +132,7 @@ impl Machine {
     }
 
     /// The cores that a task may use now.
-    fn cores_of(&self, runs: &Runs, can_burst: bool, host: Host) -> f64 {
+    fn cores_of(&self, runs: &Runs, weight: u32, can_burst: bool, host: Host) -> f64 {
         let mut millis = runs.size.cpu;
         if runs.spec.priority() == Priority::BestEffort {
             return host.leftover * f64::from(millis) / 1e3;
@@ -139,6 +142,12 @@ impl Machine {
             let (count, reserved) =
                 running.fold((0, 0), |(count, sum), it| (count + 1, sum + it.size.cpu));
             millis += self.fixed.capacity.cpu.saturating_sub(reserved) / count;
+        }
+        if weight > runs.size.cpu {
+            // The share of a machine whose other capacity is reserved and in use.
+            let capacity = self.fixed.capacity.cpu;
+            millis =
+                millis.max(capacity * weight / (capacity.saturating_sub(runs.size.cpu) + weight));
         }
         f64::from(millis.min(runs.cpu_limit.unwrap_or(u32::MAX))) / 1e3
     }
@@ -371,6 +380,12 @@ impl World {
         let load = runs.load;
         self.audit_growth(at, resize.task, before);
         if let Some(index) = load {
+            let mut instances = self.loads.list[index].instances.iter_mut();
+            if let Some(instance) =
+                instances.find(|it| it.placement == (at, resize.task, resize.epoch))
+            {
+                instance.weight = resize.weight;
+            }
             self.run_load(index);
         }
     }
@@ -419,7 +434,7 @@ impl World {
             .rate(runs.class, machine.platform, others.map(|(_, it)| it.class));
         instance.speed = speed * host.speed * instance.luck;
         instance.reserved = f64::from(runs.size.cpu) / 1e3;
-        instance.cores = machine.cores_of(runs, load.workload.can_burst, host);
+        instance.cores = machine.cores_of(runs, instance.weight, load.workload.can_burst, host);
         instance.reached_by = 0;
         match &load.workload.kind {
             Kind::Compute(_) if runs.is_stopping() => instance.cores = 0.0,

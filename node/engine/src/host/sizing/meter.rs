@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use starling_placement::Resources;
 use starling_placement::sizing::{
-    DeadlineController, Latencies, RequestCounts, RightSizer, cores, millis,
+    DeadlineController, Latencies, QUIET, RequestCounts, RightSizer, cores, millis,
 };
 use starling_wire::sizing::{Forecast, Traffic, UsageReport};
 use starling_wire::{NodeId, Time};
@@ -20,6 +20,9 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(12);
 const REORDERING_WINDOW: Duration = Duration::from_secs(3);
 /// A task with a deadline is sized ten times in the time that it has, and at least this often.
 const MAX_PACING_PERIOD: Duration = Duration::from_secs(10);
+
+/// The seconds over which the use of a quiet task is averaged.
+const QUIET_MEMORY: f64 = 60.0;
 
 /// The counters of a task at one time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -143,6 +146,9 @@ pub(in crate::host) struct UsageMeter {
     pub(super) last: Option<Reading>,
     /// Recent CPU use in cores.
     used: f64,
+    /// Its use over [`QUIET_MEMORY`], and whether that is too much for a quiet task.
+    mean_use: f64,
+    pub(super) is_busy: bool,
     /// The recent time that it has waited for a CPU, relative to the rest of the time.
     delay: f64,
     pub(super) sizer: RightSizer,
@@ -152,8 +158,8 @@ pub(in crate::host) struct UsageMeter {
     pub(super) wanted: Option<Resources>,
     /// The sequence number of the owner's last request.
     pub(super) seq: u64,
-    /// The size and the limits that the executor has. `None` after a restart of the daemon.
-    pub(super) applied: Option<(Resources, Option<u32>, Option<u64>)>,
+    /// The size, the weight and the limits that the executor has. `None` after a restart of the daemon.
+    pub(super) applied: Option<(Resources, u32, Option<u32>, Option<u64>)>,
     /// The reading that was last reported to the owner.
     reported: Option<Reading>,
     /// The reading at which its class last learned from it.
@@ -183,6 +189,8 @@ impl UsageMeter {
             }
             reading.had = last.had + cpu.max(seconds * cores(size));
             self.used += (cpu / seconds - self.used) * (seconds / 2.0).min(1.0);
+            self.mean_use += (cpu / seconds - self.mean_use) * (seconds / QUIET_MEMORY).min(1.0);
+            self.is_busy = self.mean_use > if self.is_busy { QUIET } else { 1.5 * QUIET };
             self.sizer
                 .observe(now.since(last.at), slowdown * cpu / seconds, usage.memory);
         }

@@ -51,3 +51,24 @@ fn tasks_that_do_not_shorten_the_wait_are_removed() {
         explain(&world, job)
     );
 }
+
+#[test]
+fn a_nearly_idle_service_reserves_little_and_answers_quickly() {
+    for (cpu, idle_cpu) in [(0.1, 0.0), (0.001, 0.01)] {
+        let mut workload = Workload::requests(App::new(cpu, 0.0, 8, 0.5), 0.05);
+        workload.idle_cpu = idle_cpu;
+        let mut sizing = automatic();
+        sizing.count = range(2, 8);
+        let (mut world, job) = start(workload, sizing);
+        world.run_for(5 * MINUTE);
+        let before = world.load("web").reserved;
+        world.run_for(20 * MINUTE);
+        let cores = (world.load("web").reserved - before) / 1_200.0;
+        assert!(
+            cores < 0.06 + 1.5 * cpu,
+            "{cores}: {}",
+            explain(&world, job)
+        );
+        assert_met(&world, job, 20);
+    }
+}
