@@ -1,8 +1,9 @@
 //! The size with which tasks are placed, and the growth that hosts ask for.
 
+use starling_placement::plan::CachedNode;
 use starling_placement::{Priority, Resources};
 use starling_wire::sizing::Calibration;
-use starling_wire::{JobSpec, PerformanceTarget, Time};
+use starling_wire::{JobSpec, NodeId, PerformanceTarget, Time};
 
 use super::Supervision;
 use super::service::calibration_with_knee;
@@ -27,6 +28,19 @@ fn blind_size(spec: &JobSpec, ctx: &Ctx<'_>) -> u32 {
     }
 }
 
+/// The largest size up to `cpu` with which `count` tasks fit into free capacity. It is 0 if there is none.
+fn free_size(hosts: &[CachedNode<'_, NodeId>], cpu: u32, count: u32) -> u32 {
+    let fits = |size: &u32| {
+        hosts
+            .iter()
+            .map(|it| it.load.free.cpu / size)
+            .fold(0, u32::saturating_add)
+            >= count
+    };
+    let sizes = std::iter::successors(Some(cpu), |size| Some(size - size.div_ceil(10)));
+    sizes.take_while(|size| *size > 0).find(fits).unwrap_or(0)
+}
+
 /// The largest size with which `count` tasks that want `cpu` start. A task that starts too small grows, but one that fits
 /// nowhere waits.
 fn largest_first_size(spec: &JobSpec, cpu: u32, count: u32, ctx: &Ctx<'_>) -> Resources {
@@ -35,6 +49,10 @@ fn largest_first_size(spec: &JobSpec, cpu: u32, count: u32, ctx: &Ctx<'_>) -> Re
     let capacities = hosts.iter().map(|node| node.facts.capacity);
     let mut most = capacities.max_by_key(|it| it.cpu).unwrap_or(spec.need);
     most.cpu = most.cpu.min(free.unwrap_or(0).max(cpu / 4));
+    if spec.priority() > Priority::Batch && spec.replaces.is_none() {
+        // A guess must not preempt other tasks.
+        most.cpu = most.cpu.min(free_size(&hosts, cpu, count));
+    }
     let quota = ctx.projects.quota(&spec.project);
     for (name, amount) in quota.iter().flat_map(|quota| quota.iter()) {
         let each = amount / u64::from(count.max(1));

@@ -72,3 +72,20 @@ fn a_nearly_idle_service_reserves_little_and_answers_quickly() {
         assert_met(&world, job, 20);
     }
 }
+
+#[test]
+fn a_guessed_size_preempts_nothing() {
+    let (mut world, nodes) = cluster(1, 1);
+    let workload = Workload::compute(starling_sim::load::Program::linear(1.0, 1e6));
+    let mut batch = job_for(&mut world, "batch", workload, Sizing::default());
+    batch.count = 3;
+    world.submit(nodes[0], batch).unwrap();
+    world.run_for(10 * SECOND);
+    let mut sizing = automatic();
+    sizing.count = range(3, 8);
+    serve(&mut world, nodes[0], sizing, 0.0);
+    assert_eq!(
+        (count(&world), events(&world, EventKind::TaskPreempted)),
+        (3, 0)
+    );
+}
