@@ -27,6 +27,8 @@ pub struct Replica {
     pub is_ready: bool,
     /// Distinguishes its host, whose spare capacity it shares with other replicas.
     pub host: u64,
+    /// Its open requests and connections.
+    pub open: u32,
 }
 
 impl Replica {
@@ -38,6 +40,7 @@ impl Replica {
             speed,
             is_ready: false,
             host: 0,
+            open: 0,
         }
     }
 
@@ -296,7 +299,7 @@ impl Layout<'_> {
         let worst = replicas
             .clone()
             .filter(|_| has_spare_task)
-            .min_by_key(|(at, it)| (it.speed > 0.0, it.rank(), it.size, Reverse(*at)));
+            .min_by_key(|(at, it)| (it.speed > 0.0, it.rank(), it.size, it.open, Reverse(*at)));
         // The remaining tasks stay similar, so that the loss of one costs less.
         let largest = replicas
             .filter(|(_, it)| it.speed > 0.0 && it.size > self.smallest(it.speed))
@@ -339,6 +342,7 @@ mod tests {
             speed,
             is_ready: true,
             host,
+            open: 0,
         };
         (1..).zip(all).map(replica).collect()
     }

@@ -8,6 +8,7 @@ mod apply;
 mod deadline;
 mod meters;
 mod record;
+mod scale_in;
 mod service;
 mod settings;
 mod sizes;

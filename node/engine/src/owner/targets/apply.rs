@@ -17,7 +17,7 @@ use crate::job::{Job, JobState};
 use crate::owner::Owner;
 use crate::owner::timers::Timer;
 use crate::owner::workloads::moves::MoveReason;
-use crate::replicas::{DRAIN_PERIOD, is_service};
+use crate::replicas::is_service;
 use crate::sizing::estimate::{SizeMeasurement, possible_hosts};
 use crate::sizing::{TargetSample, TargetState, TargetStatus, report_interval};
 use crate::text;
@@ -139,6 +139,7 @@ impl Owner {
         ctx: &mut Ctx<'_>,
     ) -> Option<()> {
         self.enforce_count(id, ctx);
+        self.halt_drained(id, &supervision.meters, ctx);
         let job = self.jobs.get(&id)?;
         let is_complete = supervision.may_give_back(job, ctx) && !self.is_changing_version(job);
         if let Some(PerformanceTarget::Finish(_)) = job.spec.sizing.target {
@@ -164,18 +165,6 @@ impl Owner {
                 .workloads
                 .successor(job.id, &self.jobs)
                 .is_some_and(|next| !next.is_rolled_back())
-    }
-
-    /// Takes these replicas out of service, and lowers the count.
-    pub(super) fn scale_in(&mut self, id: JobId, replicas: &[u32], count: u32, ctx: &mut Ctx<'_>) {
-        for index in replicas {
-            let task = self.jobs.get_mut(&id).and_then(|job| job.task_mut(*index));
-            if let Some(mut task) = task.filter(|task| task.leaves_at.is_none()) {
-                task.withdraw(ctx.now + DRAIN_PERIOD);
-            }
-        }
-        self.schedule_halts(id, DRAIN_PERIOD, ctx);
-        self.set_count(id, count, ctx);
     }
 
     /// Starts a sleeping service, or restarts the idle time of one that is awake.

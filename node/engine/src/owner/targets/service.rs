@@ -196,6 +196,7 @@ fn placed_replicas(job: &Job, meters: &Meters, ctx: &Ctx<'_>) -> (Vec<u32>, Vec<
         let size = meter.map_or_else(|| job.size_of(index), Meter::size);
         let mut replica = Replica::new(size.cpu, speed_at(class, task.node, ctx));
         replica.spare = meter.filter(|it| it.is_fresh()).map_or(0, Meter::spare);
+        replica.open = meter.map_or(0, |it| it.report.counts.open);
         replica.is_ready = task.ready_since.is_some();
         replica.host = task.node.map_or(0, |node| node.head());
         (index, replica)

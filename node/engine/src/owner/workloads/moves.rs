@@ -428,8 +428,12 @@ impl Owner {
             return Replacement::Coming;
         }
         let is_pending = task.state == TaskState::Pending;
-        let placed = job.counts.starting + job.counts.running;
-        if is_pending && self.replica_limit(job).is_some_and(|limit| placed >= limit) {
+        let staying = job.placed().filter(|(_, it)| it.leaves_at.is_none());
+        if is_pending
+            && self
+                .replica_limit(job)
+                .is_some_and(|limit| staying.count() >= limit as usize)
+        {
             return Replacement::Unneeded;
         }
         let watch = Duration::from_millis(settings(&job.spec).watch_ms);

@@ -89,3 +89,19 @@ fn a_guessed_size_preempts_nothing() {
         (3, 0)
     );
 }
+
+#[test]
+fn a_removed_replica_finishes_its_responses() {
+    for ends in [true, false] {
+        let (mut world, job) = start(Workload::requests(APP, 30.0), p95());
+        world.run_for(3 * MINUTE);
+        let tasks = count(&world);
+        world.set_streams("web", 1);
+        run_at(&mut world, 1.0, 6 * MINUTE);
+        assert!(tasks > 1);
+        assert_eq!((acting(&world, job).wanted(), count(&world)), (1, tasks));
+        world.set_streams("web", u32::from(!ends));
+        world.run_for(if ends { 10 * SECOND } else { 10 * MINUTE });
+        assert_eq!(count(&world), 1, "{}", explain(&world, job));
+    }
+}
