@@ -157,6 +157,8 @@ pub enum Shortfall {
     NoReports,
     /// The tasks report no progress, or their total is unknown.
     NoProgress,
+    /// The tasks respond with server errors. Contains their percentage.
+    Errors(u8),
 }
 
 impl Shortfall {
@@ -167,12 +169,13 @@ impl Shortfall {
             Self::CpuLimit => "at the cpu limit".to_owned(),
             Self::NoCapacity(cpu) => format!(
                 "no free capacity for {:.1} more cores",
-                f64::from(cpu) / 1e3
+                f64::from(cpu.max(100)) / 1e3
             ),
             Self::Quota => "at the project's quota".to_owned(),
             Self::NotCpuBound => "more CPU does not help".to_owned(),
             Self::NoReports => "a task or an ingress does not report".to_owned(),
             Self::NoProgress => "progress is unknown".to_owned(),
+            Self::Errors(percent) => format!("{percent}% of the responses are server errors"),
         }
     }
 
@@ -188,6 +191,7 @@ impl Shortfall {
             Self::NotCpuBound => {
                 "check the disks and services that the job waits for and its number of threads, or relax the target"
             }
+            Self::Errors(_) => "check `starling logs` and the services that the job uses",
             Self::NoReports => "check `starling nodes`, and that a node runs an ingress",
             Self::NoProgress => {
                 "write progress to $STARLING_PROGRESS or set `progress.metric`; `finish` also needs `progress.total` or `progress.file`"

@@ -25,6 +25,8 @@ const CATCH_UP: f64 = 10.0;
 const MIN_WINDOW: f64 = 10.0;
 const MIN_REQUESTS: f64 = 20.0;
 const MAX_WINDOW: f64 = 60.0;
+/// The last result stands for this many windows without requests.
+const MAX_EMPTY_WINDOWS: u32 = 2;
 /// The margin rises by this after a missed window.
 const MARGIN_STEP: f64 = 0.15;
 /// It falls by this after a window that is met. If the tasks were busy it also rises by the share of slow requests, so
@@ -35,7 +37,7 @@ const USUAL_MARGIN: f64 = 0.6;
 const FIRST_MARGIN: f64 = 1.3;
 const MIN_MARGIN: f64 = 0.3;
 const MAX_MARGIN: f64 = 4.0;
-/// Number of missed windows with ample capacity after which more CPU is known not to help.
+/// Number of missed windows with ample capacity after which more CPU is known not to help. The longest count twice.
 const FUTILE_WINDOWS: u32 = 6;
 /// Seconds after which more CPU is tried again.
 const RETRY_AFTER: f64 = 1_800.0;
@@ -77,6 +79,8 @@ pub struct Activity {
     pub done: f64,
     /// Answers that were slow or failed.
     pub slow: f64,
+    /// Other answers that were server errors.
+    pub errors: f64,
     /// Open requests that are older than the target.
     pub overdue: f64,
     /// Open requests and connections at the end of the period.
@@ -120,6 +124,7 @@ struct Window {
     arrived: f64,
     done: f64,
     slow: f64,
+    errors: f64,
     /// Core-seconds that were used, and that the tasks could have used.
     used: f64,
     usable: f64,
@@ -143,6 +148,7 @@ impl Window {
     fn add(&mut self, task: &Activity, knee: f64) {
         self.done += task.done;
         self.slow += task.slow;
+        self.errors += task.errors;
         self.used += task.used * PERIOD;
         self.usable += task.size.min(knee) * PERIOD;
         self.task_seconds += PERIOD;
@@ -186,6 +192,12 @@ pub struct ServiceController {
     window: Window,
     streak: Option<Streak>,
     has_judged: bool,
+    /// Whether at most 5% of the requests of the last judged window were slow.
+    was_fast: bool,
+    /// Number of windows without requests since then.
+    empty_windows: u32,
+    /// The seconds for which server errors have missed the target, and their latest share.
+    errors: (f64, f64),
     can_add_tasks: bool,
     peaks: VecDeque<(f64, f64)>,
 }
@@ -214,6 +226,9 @@ impl ServiceController {
             window: Window::default(),
             streak: None,
             has_judged: false,
+            was_fast: false,
+            empty_windows: 0,
+            errors: (0.0, 0.0),
             can_add_tasks: false,
             peaks: VecDeque::new(),
         }
@@ -241,6 +256,14 @@ impl ServiceController {
     pub fn missed_for(&self) -> Option<f64> {
         self.has_judged
             .then(|| self.streak.map_or(0.0, |streak| streak.seconds))
+    }
+
+    /// The percentage of server errors, once they have missed the target for more than a minute.
+    #[doc(hidden)]
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // Casts from floats saturate.
+    pub fn error_percentage(&self) -> Option<u8> {
+        let (seconds, share) = self.errors;
+        (seconds > MAX_WINDOW).then(|| libm::round(100.0 * share) as u8)
     }
 
     /// Whether more CPU was tried and did not help.
@@ -350,10 +373,28 @@ impl ServiceController {
             return;
         }
         self.window = Window::default();
-        self.has_judged |= window.arrived > 0.0;
+
         self.revise_knee(&window);
+        let is_empty = window.done + overdue == 0.0 && matches!(self.goal, Goal::Latency(_));
+        self.empty_windows = if is_empty {
+            self.empty_windows.saturating_add(1)
+        } else {
+            0
+        };
+        if (1..=MAX_EMPTY_WINDOWS).contains(&self.empty_windows) {
+            return;
+        }
+        self.has_judged |= !is_empty;
+        self.errors =
+            match window.errors > window.slow && window.errors + window.slow > 0.05 * window.done {
+                true => (self.errors.0 + window.seconds, window.errors / window.done),
+                false => (0.0, 0.0),
+            };
+        // One slow request is forgiven, but not in every window.
+        let (slow, allowed) = (window.slow.max(overdue), 0.05 * window.arrived);
+        let forgiven = f64::from(std::mem::replace(&mut self.was_fast, slow <= allowed));
         let is_missed = match self.goal {
-            Goal::Latency(_) => window.slow.max(overdue) > (0.05 * window.arrived).max(1.0),
+            Goal::Latency(_) => slow > allowed.max(forgiven),
             Goal::Rate(_) => window.done + 1.0 < 0.98 * window.arrived,
         };
         let is_busy = window.used > SATURATED * window.usable;
@@ -398,9 +439,16 @@ impl ServiceController {
 
         let has_doubled_in_vain = tasks >= 2 * streak.first.0.max(1) && used < 1.1 * streak.first.1;
         let has_grown_idle = usable > 1.3 * streak.first.2 && used < 0.6 * usable;
-        let is_ample =
-            has_doubled_in_vain || has_grown_idle || (self.tuning.margin >= MAX_MARGIN && !is_busy);
-        streak.futile = if is_ample { streak.futile + 1 } else { 0 };
+        let hardly_computes = match (self.goal, self.tuning.cost) {
+            (Goal::Latency(target), Some(cost)) => cost < 0.05 * target && used < 0.1 * usable,
+            _ => false,
+        };
+        let is_ample = has_doubled_in_vain
+            || hardly_computes
+            || has_grown_idle
+            || (self.tuning.margin >= MAX_MARGIN && !is_busy);
+        let weight = if window.seconds < MAX_WINDOW { 1 } else { 2 };
+        streak.futile = if is_ample { streak.futile + weight } else { 0 };
         let was_overloaded = std::mem::replace(&mut streak.was_overloaded, window.is_overloaded);
         let is_waiting = is_repeated
             && (used < IDLE * usable || has_grown_idle)

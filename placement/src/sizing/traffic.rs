@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Number of buckets in which a latency doubles. Neighbouring buckets differ by 9%.
 const BUCKETS_PER_DOUBLING: f64 = 8.0;
 
-/// The traffic from one node to one placement. `arrived`, `done`, `slow` and `connections` are cumulative, so a lost
+/// The traffic from one node to one placement. All but `overdue` and `open` are cumulative, so a lost
 /// report loses nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -32,6 +32,14 @@ pub struct RequestCounts {
     /// Requests and connections that are open.
     #[serde(rename = "n")]
     pub open: u32,
+    /// Requests among `done` that got a server error in time. More capacity is not expected to help them.
+    #[serde(rename = "e", skip_serializing_if = "is_zero")]
+    pub errors: u64,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.
+const fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 impl RequestCounts {
@@ -44,6 +52,7 @@ impl RequestCounts {
                 arrived: self.arrived.checked_sub(before.arrived)?,
                 done: self.done.checked_sub(before.done)?,
                 slow: self.slow.checked_sub(before.slow)?,
+                errors: self.errors.checked_sub(before.errors)?,
                 connections: self.connections.checked_sub(before.connections)?,
                 ..self
             })
@@ -62,6 +71,7 @@ impl RequestCounts {
             arrived: self.arrived.saturating_add(other.arrived),
             done: self.done.saturating_add(other.done),
             slow: self.slow.saturating_add(other.slow),
+            errors: self.errors.saturating_add(other.errors),
             overdue: self.overdue.saturating_add(other.overdue),
             connections: self.connections.saturating_add(other.connections),
             open: self.open.saturating_add(other.open),

@@ -69,7 +69,10 @@ pub(crate) async fn forward<S: Site>(
         let is_new = matches!(connected.channel, Reusable::New(..));
         tries -= usize::from(is_new);
         let sent = send(connected.channel, destination, parts.clone(), body.take()).await;
-        if let Some(pending) = connected.pending {
+        if let Some(mut pending) = connected.pending {
+            if matches!(&sent, Ok(Ok(response)) if response.status().is_server_error()) {
+                pending.note_error();
+            }
             pending.finish(match &sent {
                 // An overloaded server may refuse requests quickly. Other error statuses do not indicate overload.
                 Ok(Ok(response)) => response.status() == StatusCode::SERVICE_UNAVAILABLE,

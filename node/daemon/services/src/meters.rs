@@ -219,6 +219,7 @@ impl Counted {
             since,
             deadline,
             has_failed: false,
+            is_error: false,
         })
     }
 }
@@ -245,9 +246,15 @@ pub struct PendingRequest {
     /// Its entry in [`Meter::deadlines`], if the job has a latency target.
     deadline: Option<(Instant, u64)>,
     has_failed: bool,
+    is_error: bool,
 }
 
 impl PendingRequest {
+    /// Records that the response is a server error.
+    pub const fn note_error(&mut self) {
+        self.is_error = true;
+    }
+
     /// Ends the request. A failed one counts as slow.
     pub fn finish(mut self, has_failed: bool) {
         self.has_failed = has_failed;
@@ -276,7 +283,9 @@ impl Drop for PendingRequest {
             now > deadline.0
         });
         meter.counts.done += 1;
-        meter.counts.slow += u64::from(is_late || self.has_failed);
+        let is_slow = is_late || self.has_failed;
+        meter.counts.slow += u64::from(is_slow);
+        meter.counts.errors += u64::from(self.is_error && !is_slow);
         meter.latencies.record(now - self.since);
     }
 }

@@ -161,6 +161,8 @@ impl Replica {
             } else if answer > to {
                 return;
             } else if let Some((_, request)) = self.waiting.pop_front() {
+                let is_error = app.is_broken && self.now - request.sent <= app.slow_after;
+                self.traffic(request.ingress).0.errors += u64::from(is_error);
                 self.finish(request, Some(app.slow_after), minutes);
             }
         }

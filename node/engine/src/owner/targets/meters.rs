@@ -25,6 +25,7 @@ pub(super) struct Rates {
     pub(super) arrived: f64,
     pub(super) done: f64,
     pub(super) slow: f64,
+    pub(super) errors: f64,
     pub(super) connections: f64,
     pub(super) progress: f64,
 }
@@ -96,6 +97,7 @@ impl Meter {
                 arrived: rate(counts.arrived),
                 done: rate(counts.done),
                 slow: rate(counts.slow),
+                errors: rate(counts.errors),
                 connections: rate(counts.connections),
                 progress: rate(report.progress.saturating_sub(progress)) / 1e3,
             });

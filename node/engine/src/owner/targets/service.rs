@@ -118,10 +118,12 @@ impl Scaler {
         } else {
             obstacle
         };
+        let errors = self.controller.error_percentage();
         match self.controller.missed_for() {
             _ if self.silent_since.is_some_and(|since| since + MINUTE <= now) => {
                 (TargetState::Unmeasured, Some(Shortfall::NoReports))
             }
+            _ if errors.is_some() => (TargetState::NotMet, errors.map(Shortfall::Errors)),
             None => (TargetState::Learning, None),
             Some(0.0) => (TargetState::Met, None),
             Some(seconds) if seconds >= MINUTE.as_secs_f64() && obstacle.is_some() => {
@@ -155,6 +157,7 @@ fn activity(job: &Job, meters: &Meters, goal: Goal, ctx: &Ctx<'_>) -> Vec<(u32, 
                 } else {
                     rates.done
                 };
+            activity.errors = rates.errors * seconds;
             activity.overdue = meter.report.counts.overdue.into();
             activity.open = meter.report.counts.open.into();
             let serves = task.is_some_and(|task| task.ready_since.is_some())
@@ -183,7 +186,11 @@ fn measure(
     }
     let arrived = sum(|it| it.arrived);
     sample.measured = record.take_p95();
-    record.judge(sample.at, arrived, sum(|it| it.slow) - 0.05 * arrived);
+    record.judge(
+        sample.at,
+        arrived,
+        sum(|it| it.slow + it.errors) - 0.05 * arrived,
+    );
     !tasks.is_empty() && !meters.sources().is_empty()
 }
 
@@ -318,10 +325,12 @@ fn log_change(
     scaler.logged = (now, total);
     let reason = match scaler.controller.goal() {
         _ if scaler.controller.is_futile() => "more CPU did not help".to_owned(),
-        Goal::Latency(_) if before > 0 && total >= before && now > 1.15 * rate => {
+        Goal::Latency(_)
+            if before > 0 && total >= before && now > (1.15 * rate).max(rate + 1.0) =>
+        {
             format!("requests rose from {rate:.0}/s to {now:.0}/s")
         }
-        Goal::Latency(_) if total <= before && now < 0.85 * rate => {
+        Goal::Latency(_) if total <= before && now < (0.85 * rate).min(rate - 1.0) => {
             format!("requests fell from {rate:.0}/s to {now:.0}/s")
         }
         _ => format!(

@@ -105,3 +105,39 @@ fn a_removed_replica_finishes_its_responses() {
         assert_eq!(count(&world), 1, "{}", explain(&world, job));
     }
 }
+
+#[test]
+fn server_errors_miss_the_target_and_add_no_capacity() {
+    let mut app = APP;
+    app.is_broken = true;
+    let (mut world, job) = start(Workload::requests(app, 2.0), p95());
+    world.run_for(5 * MINUTE);
+    let reason = shortfall(&world, job).map(Shortfall::reason);
+    assert!(
+        reason.is_some_and(|it| it.contains("server errors")),
+        "{}",
+        explain(&world, job)
+    );
+    assert_eq!((status(&world, job).minutes.0, count(&world)), (0, 1));
+    world.set_workload("web", Workload::requests(APP, 2.0));
+    world.run_for(MINUTE);
+    assert_eq!(status(&world, job).state, TargetState::Met);
+}
+
+#[test]
+fn rare_requests_that_are_all_slow_miss_the_target() {
+    let (mut world, job) = start(
+        Workload::requests(App::new(0.001, 5.0, 8, 0.5), 0.0),
+        automatic(),
+    );
+    for minute in 0..10 {
+        world.run_for(70 * SECOND);
+        world.request("web");
+        assert!(
+            minute < 2 || status(&world, job).state != TargetState::Met,
+            "{}",
+            explain(&world, job)
+        );
+    }
+    assert_eq!(shortfall(&world, job), Some(Shortfall::NotCpuBound));
+}
