@@ -45,7 +45,10 @@ impl DeadlineController {
         (self.left, self.had, self.used) = ((1.0 - to).max(0.0), size.max(used), used);
         // Growth beyond one core may not help at all. That is no sign of a straggler.
         let scale = (self.had / before).min(1.0 / before.min(1.0));
-        if scale.is_finite() {
+        if self.is_saturated() && self.had < before {
+            // Cores that the task did not use had no part in its speed.
+            self.level = self.level.map(|level| level * before / self.had);
+        } else if scale.is_finite() {
             (self.speed, self.best) = (scale * self.speed, scale * self.best);
         }
         let level = (to - from).max(0.0) / (seconds * self.had);
@@ -240,5 +243,16 @@ mod tests {
         let serial = ScaleUp::serial_part(1_000.0, curve.seconds(4.0), 4.0);
         assert!(serial.is_some_and(|serial| (serial - 0.1).abs() < 1e-9));
         assert_eq!(ScaleUp::serial_part(1_000.0, 1_000.0, 1.0), None);
+    }
+
+    #[test]
+    fn the_forecast_of_a_waiting_task_does_not_follow_its_size() {
+        let mut controller = DeadlineController::default();
+        for (period, size) in (0..).zip([1.0, 0.5, 0.25, 0.12, 0.06]) {
+            let from = 0.1 * f64::from(period);
+            controller.observe(10.0, (from, from + 0.1), size, 0.001);
+        }
+        let left = controller.seconds_left(0.06);
+        assert!(left.is_some_and(|it| (it - 50.0).abs() < 1.0), "{left:?}");
     }
 }

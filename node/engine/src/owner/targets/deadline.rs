@@ -5,10 +5,10 @@ use std::time::Duration;
 use starling_placement::ClassId;
 use starling_placement::plan::CachedNode;
 use starling_placement::sizing::{cores, is_worth_moving};
-use starling_wire::{NodeId, PerformanceTarget, TaskId};
+use starling_wire::{NodeId, PerformanceTarget, TaskId, Time};
 
 use super::Supervision;
-use super::meters::Meter;
+use super::meters::{Meter, Meters};
 use crate::context::Ctx;
 use crate::job::Job;
 use crate::owner::scheduler::candidates::facts_of;
@@ -21,6 +21,8 @@ const RESTART_TIME: f64 = 10.0;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of stragglers that are considered in one period.
 const MAX_STRAGGLERS: usize = 16;
+/// Queued tasks miss the deadline if their forecast is this many times the allowed time.
+const CLEARLY_LATE: f64 = 1.25;
 
 /// The seconds that have passed since the start of a job's deadline, and those that it allows.
 #[allow(clippy::cast_precision_loss)]
@@ -61,6 +63,35 @@ fn obstacle(job: &Job, meter: &Meter) -> Shortfall {
     }
 }
 
+/// The CPU seconds of a whole task if it started again on an equal node. `None` if they are unknown.
+///
+/// Progress also slows down in an expensive phase, or after a program has read ahead. Only an outlier among the tasks of
+/// a job is expected to regain its best speed.
+fn restart_work(job: &Job, meter: &Meter, is_outlier: bool) -> Option<f64> {
+    let spent = Duration::from_millis(meter.report.cpu_ms).as_secs_f64();
+    if is_outlier {
+        return Some(
+            spent.max(Duration::from_millis(meter.report.forecast?.work_ms).as_secs_f64()),
+        );
+    }
+    let cores = meter.obtainable().max(meter.rates?.used);
+    (obstacle(job, meter) != Shortfall::NotCpuBound).then_some(spent + seconds_left(meter)? * cores)
+}
+
+/// The seconds until queued tasks have finished too, at the job's throughput so far. A running task without progress counts
+/// as complete, so that the result errs on the short side.
+fn queue_forecast(job: &Job, meters: &Meters, now: Time) -> Option<f64> {
+    let span = now.since(job.tasks.iter().filter_map(|it| it.started).min()?);
+    let parts = job.placed().map(|(index, task)| {
+        let age = now.since(task.started.unwrap_or(now)).as_secs_f64();
+        let left = meters.current(index, task).and_then(seconds_left);
+        left.map_or(1.0, |left| age / (age + left).max(1e-3))
+    });
+    let done = f64::from(job.counts.ended()) + parts.sum::<f64>();
+    (span >= PROGRESS_TIMEOUT && done > 0.0)
+        .then(|| span.as_secs_f64() * (f64::from(job.len()) / done - 1.0))
+}
+
 /// The late tasks that finish sooner on another node, each with its size there and the seconds that it would need here.
 pub(super) fn plan_restarts<'a>(
     job: &Job,
@@ -70,6 +101,16 @@ pub(super) fn plan_restarts<'a>(
     ctx: &Ctx<'_>,
 ) -> Option<Vec<(TaskId, u32, f64)>> {
     let (elapsed, allowed) = times(job, ctx)?;
+    let reads_file = job.spec.sizing.file.is_some();
+    if reads_file && elapsed > allowed / 4.0 {
+        // A read position shows too little about the remaining work to discard more than this.
+        return None;
+    }
+    let mut forecasts = job
+        .placed()
+        .filter_map(|(index, task)| seconds_left(supervision.meters.current(index, task)?));
+    let has_punctual_task = job.counts.succeeded > 0
+        || (job.len() > 1 && forecasts.any(|left| elapsed + left <= allowed));
     let late = job
         .placed()
         .filter(|(index, task)| !supervision.moved.contains(index) && task.leaves_at.is_none());
@@ -98,15 +139,13 @@ pub(super) fn plan_restarts<'a>(
                 )
             }));
         }
-        let (Some(forecast), Some(left)) = (meter.report.forecast, seconds_left(meter)) else {
+        let work = restart_work(job, meter, has_punctual_task && !reads_file);
+        let (Some(work), Some(left)) = (work, seconds_left(meter)) else {
             continue;
         };
         let speed = facts_of(ctx, &meter.node)
             .map_or(1.0, |it| speed_on(class, it.platform, ctx.knowledge));
-        let (size, work) = (
-            meter.size().cpu,
-            Duration::from_millis(forecast.work_ms).as_secs_f64() * speed,
-        );
+        let (size, work) = (meter.size().cpu, work * speed);
         // Speed is assumed to follow size only up to twice the size that was measured.
         let most = meter
             .report
@@ -153,7 +192,11 @@ impl Supervision {
                 .unwrap_or(-1.0)
                 .total_cmp(&seconds_left(b).unwrap_or(-1.0))
         });
-        sample.measured = last.and_then(seconds_left).map(|left| elapsed + left);
+        let queued = (job.counts.pending > 0)
+            .then(|| queue_forecast(job, &self.meters, ctx.now))
+            .flatten();
+        let left = last.and_then(seconds_left).into_iter().chain(queued);
+        sample.measured = left.reduce(f64::max).map(|left| elapsed + left);
         let missed = meters().find(|meter| meter.report.forecast.is_some_and(|it| it.is_missed));
         let waiting = if is_within_quota {
             Shortfall::NoCapacity(job.spec.need.cpu)
@@ -167,6 +210,9 @@ impl Supervision {
         });
         let state = match (missed, sample.measured) {
             (Some(meter), _) => (TargetState::NotMet, Some(obstacle(job, meter))),
+            _ if queued.is_some_and(|left| elapsed + left > CLEARLY_LATE * allowed) => {
+                (TargetState::NotMet, Some(waiting))
+            }
             _ if elapsed > allowed => (
                 TargetState::NotMet,
                 Some(last.map_or(waiting, |meter| obstacle(job, meter))),

@@ -142,3 +142,47 @@ fn the_second_job_of_a_class_starts_near_the_right_size() {
         world.run_for(MINUTE);
     }
 }
+
+#[test]
+fn a_task_that_reads_ahead_is_not_restarted() {
+    for has_file in [true, false] {
+        let (mut world, nodes) = cluster(2, 0);
+        let mut spec = encode(&mut world, "pack", 25 * MINUTE);
+        let mut program = Program::linear(1.0, 1_200.0);
+        // One late phase has nearly all the work.
+        program.phases = vec![1.0; 100];
+        program.phases[84] = 2_000.0;
+        world.set_workload("pack", Workload::compute(program));
+        if has_file {
+            (spec.sizing.total, spec.sizing.file) = (None, Some("input".into()));
+        }
+        spec.sizing.cpu = range(950, 1_000);
+        spec.set_sizing(spec.sizing.clone());
+        let job = world.submit(nodes[0], spec).unwrap();
+        let share = finish(&mut world, job, 25 * MINUTE);
+        assert_eq!((world.load("pack").starts, share <= 1.0), (1, true));
+    }
+}
+
+#[test]
+fn the_forecast_includes_queued_tasks() {
+    for (count, has_progress) in [(200, true), (200, false), (30, true), (30, false)] {
+        let (mut world, nodes) = cluster(1, 0);
+        let mut spec = encode(&mut world, "encode", 10 * MINUTE);
+        world.set_workload("encode", Workload::compute(Program::linear(2.0, 54.0)));
+        spec.sizing.total = spec.sizing.total.filter(|_| has_progress);
+        (spec.count, spec.sizing.cpu) = (count, range(2_000, 2_000));
+        spec.set_sizing(spec.sizing.clone());
+        let job = world.submit(nodes[0], spec).unwrap();
+        world.run_for(150 * SECOND);
+        let end = status(&world, job).latest.measured.unwrap_or(0.0);
+        assert!(
+            (0.75..1.2).contains(&(end / f64::from(15 * count))),
+            "{end} s for {count}"
+        );
+        assert_eq!(
+            events(&world, EventKind::TargetMissed),
+            usize::from(count == 200)
+        );
+    }
+}
