@@ -387,9 +387,7 @@ impl Host {
     /// Marks an allocation as finished and frees its resources.
     fn end(&mut self, task: TaskId, outcome: Outcome, ctx: &Ctx<'_>) {
         let (running, now) = (self.held.running(), ctx.now);
-        if outcome.is_success() {
-            self.learn_from_finished(task, ctx);
-        }
+        self.learn_from_finished(task, &outcome, ctx);
         let Some(held) = self.held.get_mut(&task) else {
             return violated!("{task} exited but has no allocation");
         };

@@ -89,6 +89,12 @@ impl RightSizer {
         })
     }
 
+    /// The memory that the task has needed so far, if any was measured.
+    #[doc(hidden)]
+    pub fn peak_memory(&self) -> Option<u64> {
+        (self.memory.get() > 0).then(|| self.memory())
+    }
+
     /// The suggested memory in whole MiB.
     fn memory(&self) -> u64 {
         let mebibytes = libm::ceil(HEADROOM * self.memory.get() as f64 / f64::from(1 << 20));
@@ -101,8 +107,7 @@ impl RightSizer {
             new > GROW_ABOVE * old || (new < SHRINK_BELOW * old && self.measured >= HOUR)
         };
         let cpu = self.suggestion().map(|it| it.cpu);
-        // A working set of zero was not measured.
-        let memory = Some(self.memory()).filter(|_| self.memory.get() > 0);
+        let memory = self.peak_memory();
         Resources {
             cpu: cpu
                 .filter(|cpu| differs(f64::from(*cpu), f64::from(reserved.cpu)))

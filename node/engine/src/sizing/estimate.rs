@@ -172,8 +172,10 @@ pub(crate) fn estimate(
     if let Some((range, cpu)) = sizing.cpu.zip(cpu) {
         size.cpu = range.limit(millis(cpu).min(largest));
     }
-    if let Some((range, (mean, ..))) = sizing.memory.zip(memory) {
-        let bytes = (libm::ceil(libm::exp(mean)) as u64).saturating_mul(1 << 20);
+    if let Some((range, (mean, variance, _))) = sizing.memory.zip(memory) {
+        // Too little memory costs more than too much.
+        let bytes =
+            (libm::ceil(libm::exp(mean + libm::sqrt(variance))) as u64).saturating_mul(1 << 20);
         size.memory = range.limit(bytes.min(capacity.memory));
     }
     let duration =

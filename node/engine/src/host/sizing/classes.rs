@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use starling_placement::sizing::{ScaleUp, cores};
-use starling_wire::{JobSpec, PerformanceTarget, TaskId};
+use starling_wire::{JobSpec, Outcome, PerformanceTarget, TaskId};
 
 use super::meter::UsageMeter;
 use crate::context::Ctx;
@@ -16,18 +16,22 @@ const MIN_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_INTERVAL: Duration = Duration::from_secs(1_800);
 /// The cost of fewer requests is too uncertain.
 const MIN_REQUESTS: u64 = 50;
+/// A task that ran out of memory is assumed to need this many times its peak.
+const KILLED_FACTOR: f64 = 1.5;
 
 /// The sizes that right-sizing suggests, as far as the job lets it choose them.
 #[allow(clippy::cast_precision_loss)]
 fn right_sizes(meter: &UsageMeter, spec: &JobSpec) -> Vec<(SizeColumn, f64)> {
-    let (sizing, Some(size)) = (&spec.sizing, meter.sizer.suggestion()) else {
-        return Vec::new();
-    };
-    let cpu = (sizing.cpu.is_some() && sizing.target.is_none())
-        .then(|| (SizeColumn::Cpu, libm::log(cores(size.cpu))));
+    let sizing = &spec.sizing;
+    let cpu = meter
+        .sizer
+        .suggestion()
+        .filter(|_| sizing.cpu.is_some() && sizing.target.is_none())
+        .map(|size| (SizeColumn::Cpu, libm::log(cores(size.cpu))));
     let memory = sizing
         .memory
-        .map(|_| (SizeColumn::Memory, libm::log((size.memory >> 20) as f64)));
+        .and_then(|_| meter.sizer.peak_memory())
+        .map(|bytes| (SizeColumn::Memory, libm::log((bytes >> 20) as f64)));
     cpu.into_iter().chain(memory).collect()
 }
 
@@ -59,12 +63,14 @@ impl Host {
         self.note_sizes(spec, values);
     }
 
-    /// Learns from a task that has succeeded.
-    pub(in crate::host) fn learn_from_finished(&mut self, task: TaskId, ctx: &Ctx<'_>) {
-        let held = self
-            .held
-            .get(&task)
-            .filter(|held| *held.stage() == Stage::Running);
+    /// Learns from a task that has exited.
+    pub(in crate::host) fn learn_from_finished(
+        &mut self,
+        task: TaskId,
+        outcome: &Outcome,
+        ctx: &Ctx<'_>,
+    ) {
+        let held = self.held.get(&task).filter(|held| !held.is_finished());
         let (Some(spec), Some(held)) = (self.sized_spec(task), held) else {
             return;
         };
@@ -76,6 +82,15 @@ impl Host {
             return;
         };
         let mut values = right_sizes(meter, &spec);
+        if !outcome.is_success() || *held.stage() != Stage::Running {
+            // The peak of an incomplete run is only a lower bound.
+            let typical = SizeColumn::Memory.typical(&spec, ctx.gossip).map(libm::log);
+            values.retain_mut(|(column, value)| {
+                *value += f64::from(*outcome == Outcome::OutOfMemory) * libm::log(KILLED_FACTOR);
+                *column == SizeColumn::Memory && Some(*value) > typical
+            });
+            return self.note_sizes(&spec, values);
+        }
         let (measured, cpu) = (
             last.at.since(held.since).as_secs_f64(),
             last.usage.cpu.as_secs_f64(),

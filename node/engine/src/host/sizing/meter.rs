@@ -193,6 +193,8 @@ impl UsageMeter {
             self.is_busy = self.mean_use > if self.is_busy { QUIET } else { 1.5 * QUIET };
             self.sizer
                 .observe(now.since(last.at), slowdown * cpu / seconds, usage.memory);
+        } else {
+            self.sizer.observe(Duration::ZERO, 0.0, usage.memory);
         }
         (self.last, self.delay) = (Some(reading), slowdown - 1.0);
     }

@@ -10,6 +10,7 @@ use super::service::calibration_with_knee;
 use crate::context::Ctx;
 use crate::job::Job;
 use crate::owner::jobs::Jobs;
+use crate::replicas::is_service;
 use crate::sizing::estimate::{SizeColumn, estimate, possible_hosts};
 use crate::text;
 
@@ -58,7 +59,9 @@ fn largest_first_size(spec: &JobSpec, cpu: u32, count: u32, ctx: &Ctx<'_>) -> Re
         let each = amount / u64::from(count.max(1));
         match name {
             "cpu" => most.cpu = most.cpu.min(u32::try_from(each).unwrap_or(u32::MAX)),
-            "memory" => most.memory = most.memory.min(each),
+            "memory" if is_service(spec) => most.memory = most.memory.min(each),
+            // Batch tasks can run one after another.
+            "memory" => most.memory = most.memory.min(amount),
             _ => {}
         }
     }

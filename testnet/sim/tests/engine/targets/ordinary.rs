@@ -141,3 +141,32 @@ fn rare_requests_that_are_all_slow_miss_the_target() {
     }
     assert_eq!(shortfall(&world, job), Some(Shortfall::NotCpuBound));
 }
+
+#[test]
+fn a_short_task_teaches_its_memory() {
+    let (mut world, nodes) = cluster(1, 0);
+    let (name, quota) = (
+        String::new(),
+        [("memory".to_owned(), 400 << 20)].into_iter().collect(),
+    );
+    world.command(
+        nodes[0],
+        Command::SetProject {
+            name,
+            weight: None,
+            quota,
+        },
+    );
+    let mut workload = Workload::compute(starling_sim::load::Program::linear(0.1, 1.0));
+    workload.memory = 150 << 20;
+    let mut sizing = Sizing::default();
+    sizing.memory = Some(starling_wire::sizing::AUTO_MEMORY);
+    let mut spec = job_for(&mut world, "convert", workload, sizing);
+    spec.need.cpu = 100;
+    for count in [1, 5] {
+        spec.count = count;
+        world.submit(nodes[0], spec.clone()).unwrap();
+        assert!(!world.run_until(2 * MINUTE, |it| sizes(it, "convert").len() > 2));
+    }
+    assert_eq!(world.load("convert").finished.len(), 6);
+}
