@@ -1,40 +1,66 @@
 //! The main PID of each running task, for the sensors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::runner::Key;
 
 /// The main PIDs of an executor's running tasks. Clones share the same map.
 #[derive(Clone, Debug, Default)]
-pub struct TaskPids(Arc<Mutex<BTreeMap<Key, u32>>>);
+pub struct TaskPids(Arc<Mutex<Pids>>);
+
+#[derive(Debug, Default)]
+struct Pids {
+    main: BTreeMap<Key, u32>,
+    /// The first processes of the other containers of tasks.
+    members: BTreeSet<(Key, u32)>,
+}
 
 impl TaskPids {
     /// The main PIDs of all running tasks.
     pub fn all(&self) -> BTreeMap<Key, u32> {
-        self.lock().clone()
+        self.lock().main.clone()
     }
 
     /// The main PID of a task.
     pub fn of(&self, key: Key) -> Option<u32> {
-        self.lock().get(&key).copied()
+        self.lock().main.get(&key).copied()
     }
 
     /// Records a task's main PID. A PID of 0 means unknown and is ignored.
     #[doc(hidden)]
     pub fn begin(&self, key: Key, pid: u32) {
         if pid != 0 {
-            self.lock().insert(key, pid);
+            self.lock().main.insert(key, pid);
         }
     }
 
     /// Removes a task that has exited.
     #[doc(hidden)]
     pub fn end(&self, key: Key) {
-        self.lock().remove(&key);
+        let mut pids = self.lock();
+        pids.main.remove(&key);
+        pids.members.retain(|it| it.0 != key);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, u32>> {
+    /// Records whether a further container of a task runs, such as a sidecar.
+    #[doc(hidden)]
+    pub fn set_member(&self, key: Key, pid: u32, runs: bool) {
+        match runs && pid != 0 {
+            true => self.lock().members.insert((key, pid)),
+            false => self.lock().members.remove(&(key, pid)),
+        };
+    }
+
+    pub(crate) fn members(&self, key: Key) -> Vec<u32> {
+        self.lock()
+            .members
+            .range((key, 0)..=(key, u32::MAX))
+            .map(|it| it.1)
+            .collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Pids> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -276,8 +276,11 @@ impl Worker {
                 // An earlier daemon may have stored the outcome before it could report it.
                 self.stop_outcome = self.stop.borrow().clone();
             }
+            let pid = found.pid;
             if self.role.is_main() {
-                shared.pids.begin(self.key, found.pid);
+                shared.pids.begin(self.key, pid);
+            } else {
+                shared.pids.set_member(self.key, pid, true);
             }
             self.status.send_modify(|status| {
                 (status.has_started, status.runs) = (true, true);
@@ -288,6 +291,7 @@ impl Worker {
             let output = self.output.take();
             let output = output.unwrap_or_else(|| Output::from_log(&client, self.target()));
             let result = self.watch(&client, state).await;
+            shared.pids.set_member(self.key, pid, false);
             if matches!(result, WaitResult::Unreachable) {
                 drop(output);
                 watched = false;

@@ -83,17 +83,29 @@ impl Group {
         }
     }
 
-    /// The group's memory without inactive file cache, in bytes, if it is accounted separately.
+    /// The group's memory without the file cache that no process has mapped, in bytes, if it is accounted separately.
     pub(super) fn working_set(&self) -> Option<u64> {
         let dir = self.memory.as_ref()?;
         let versions = [
-            ("memory.current", "inactive_file"),
-            ("memory.usage_in_bytes", "total_inactive_file"),
+            (
+                "memory.current",
+                ["inactive_file", "active_file", "file_mapped"],
+            ),
+            (
+                "memory.usage_in_bytes",
+                [
+                    "total_inactive_file",
+                    "total_active_file",
+                    "total_mapped_file",
+                ],
+            ),
         ];
-        versions.into_iter().find_map(|(usage, inactive)| {
+        versions.into_iter().find_map(|(usage, keys)| {
             let usage = fs::read_to_string(dir.join(usage)).ok()?;
-            let inactive = procfs::keyed(&dir.join("memory.stat"), inactive)?;
-            Some(usage.trim().parse::<u64>().ok()?.saturating_sub(inactive))
+            let stat = fs::read_to_string(dir.join("memory.stat")).ok()?;
+            let [inactive, active, mapped] = keys.map(|key| procfs::keyed_in(&stat, key));
+            let cache = inactive?.saturating_add(active?.saturating_sub(mapped?));
+            Some(usage.trim().parse::<u64>().ok()?.saturating_sub(cache))
         })
     }
 }
@@ -109,12 +121,12 @@ mod tests {
             (
                 "throttled_time 5000",
                 "memory.usage_in_bytes",
-                "inactive_file 1\ntotal_inactive_file 30",
+                "inactive_file 1\ntotal_inactive_file 10\ntotal_active_file 25\ntotal_mapped_file 5",
             ),
             (
                 "throttled_usec 5",
                 "memory.current",
-                "active_file 1\ninactive_file 30",
+                "active_file 25\ninactive_file 10\nfile_mapped 5",
             ),
         ];
         for (throttled, usage, stat) in versions {

@@ -5,6 +5,7 @@
 mod contention;
 mod group;
 mod limits;
+mod members;
 mod memory;
 mod network;
 mod own;
@@ -151,7 +152,7 @@ impl Sensor {
     /// The usage of the tasks that are due after the last measurement: always those of `sized` jobs and those that were
     /// throttled, and the others after every tenth measurement.
     pub fn usage(&mut self, sized: &SizedJobs) -> Vec<TaskUsage> {
-        self.tasks.usage(sized)
+        self.tasks.usage(sized, &self.pids)
     }
 
     /// Takes a sample. CPU, stalls and network are measured since the previous call, or since [`Sensor::new`].

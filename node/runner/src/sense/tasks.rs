@@ -11,10 +11,12 @@ use std::time::Duration;
 use starling_wire::{Epoch, JobId, TaskId};
 
 use super::group::{Group, Throttling};
+use super::members::Members;
 use super::memory;
 use super::position::InputFile;
 use crate::clock;
 use crate::runner::Key;
+use crate::task_pids::TaskPids;
 use crate::{isolation, procfs};
 
 /// Maximum number of threads inspected per sample.
@@ -47,7 +49,7 @@ pub struct TaskCpu {
 /// The jobs with sizing settings, each with the file whose read position is the progress of its tasks.
 pub type SizedJobs = BTreeMap<JobId, Option<String>>;
 
-/// The resources that a task uses.
+/// The resources that a task uses, including its sidecars.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TaskUsage {
@@ -59,7 +61,7 @@ pub struct TaskUsage {
     pub cpu: Duration,
     /// The part of [`TaskCpu::over`] that it lost to its own CPU limit.
     pub throttled: Duration,
-    /// Its working set in bytes, which excludes inactive file cache.
+    /// Its working set in bytes, which excludes reclaimable file cache.
     pub memory: u64,
     /// Its read position in its job's file and the size of that file, in bytes, while the file is open.
     pub position: Option<(u64, u64)>,
@@ -87,6 +89,7 @@ struct Meter {
     processes: Vec<u32>,
     samples: u64,
     input: InputFile,
+    members: Members,
 }
 
 /// Tracks the CPU time of all tasks.
@@ -142,7 +145,7 @@ impl Tasks {
     }
 
     /// The usage of the tasks that are due.
-    pub(super) fn usage(&mut self, sized: &SizedJobs) -> Vec<TaskUsage> {
+    pub(super) fn usage(&mut self, sized: &SizedJobs, pids: &[TaskPids]) -> Vec<TaskUsage> {
         let due = self
             .meters
             .iter_mut()
@@ -152,13 +155,16 @@ impl Tasks {
                     return None;
                 }
                 let file = file.and_then(Option::as_deref);
+                meter
+                    .members
+                    .measure(pids.iter().flat_map(|it| it.members((task, epoch))));
                 let accounted = meter.group.as_ref().and_then(Group::working_set);
                 Some(TaskUsage {
                     task,
                     epoch,
-                    cpu: Duration::from_nanos(meter.used.max(meter.ran)),
+                    cpu: Duration::from_nanos(meter.used.max(meter.ran) + meter.members.cpu),
                     throttled: meter.throttled.0,
-                    memory: memory::working_set(&meter.processes, accounted),
+                    memory: memory::working_set(&meter.processes, accounted) + meter.members.memory,
                     position: file.and_then(|file| meter.input.position(file, &meter.processes)),
                 })
             });
@@ -252,6 +258,7 @@ impl Meter {
             processes: Vec::new(),
             samples: 0,
             input: InputFile::default(),
+            members: Members::default(),
         };
         let age = Duration::from_nanos(clock::monotonic()).saturating_sub(began);
         Some((meter, age))
@@ -331,7 +338,7 @@ fn parse_times(text: &str) -> Option<Times> {
 }
 
 /// The CPU time of processes and their reaped children, in nanoseconds.
-fn used_by(processes: &[u32]) -> u64 {
+pub(super) fn used_by(processes: &[u32]) -> u64 {
     let stats = processes.iter().filter_map(|pid| procfs::stat(*pid));
     let ticks = stats.map(|stat| stat.own_ticks.saturating_add(stat.children_ticks));
     nanos_of(ticks.fold(0, u64::saturating_add))
