@@ -129,6 +129,17 @@ impl JobSpec {
         !old.is_default() && !new.is_default() && shape(old) == shape(new) && same == *self
     }
 
+    /// A network in which other containers connect to the job's tasks without a proxy, if it joins one.
+    #[doc(hidden)]
+    pub fn direct_network(&self) -> Option<&String> {
+        let options = &self.container.as_ref()?.runtime.options;
+        options
+            .external_networks
+            .iter()
+            .chain(&options.internal_networks)
+            .next()
+    }
+
     pub(crate) fn check_sizing(&self) -> Result<(), SpecError> {
         let sizing = &self.sizing;
         let (target, sleeps) = (sizing.target, sizing.sleep_after_ms.is_some());

@@ -111,6 +111,9 @@ pub struct UsageReport {
     /// The recent time that it has waited for a CPU, in thousandths of the rest of the time.
     #[serde(rename = "d", skip_serializing_if = "is_default")]
     pub delay: u32,
+    /// The bytes that it has read, written or sent.
+    #[serde(rename = "b", skip_serializing_if = "is_default")]
+    pub io_bytes: u64,
 }
 
 /// The state of a job's controller that its other owners need after a takeover.

@@ -60,6 +60,9 @@ pub struct TaskUsage {
     pub memory: u64,
     /// Its read position in the file of [`Sizing::file`] and the size of that file, in bytes.
     pub position: Option<(u64, u64)>,
+    /// The bytes that it has read, written or sent since it started.
+    #[serde(default)]
+    pub io_bytes: u64,
 }
 
 /// A request about a job with sizing settings.

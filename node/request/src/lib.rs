@@ -70,6 +70,7 @@ struct SharedFields {
 pub fn spec_from_request(request: JobRequest) -> Result<JobSpec, ApiError> {
     let spec = convert(request)?;
     spec.check().map_err(from_spec_error)?;
+    sizing::check_sleep(&spec)?;
     Ok(spec)
 }
 

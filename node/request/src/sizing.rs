@@ -150,6 +150,25 @@ pub(crate) fn apply(
     Ok(())
 }
 
+/// Refuses a service that its clients could not wake. Stored jobs are exempt, because they must stay readable.
+pub(crate) fn check_sleep(spec: &JobSpec) -> Result<(), ApiError> {
+    match spec
+        .sizing
+        .sleep_after_ms
+        .and_then(|_| spec.direct_network())
+    {
+        None => Ok(()),
+        Some(network) => Err(ApiError::invalid(
+            "sleep_after",
+            format!(
+                "connections in the external or internal network `{network}` are not seen, \
+                 so they could not wake the service"
+            ),
+            "omit `sleep_after`, or use an ordinary network or `publish`",
+        )),
+    }
+}
+
 pub(crate) fn into_request(sizing: &Sizing) -> SizingFields {
     SizingFields {
         target: sizing.target.map(target_into_request),

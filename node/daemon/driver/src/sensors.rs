@@ -100,7 +100,7 @@ fn read(
     let usage = sensor.usage(sized).into_iter().map(|task| {
         let mut usage = TaskUsage::default();
         (usage.cpu, usage.memory, usage.position) = (task.cpu, task.memory, task.position);
-        usage.throttled = task.throttled;
+        (usage.throttled, usage.io_bytes) = (task.throttled, task.io_bytes);
         (task.task, task.epoch, usage)
     });
     if usage.len() > 0 {

@@ -12,6 +12,7 @@ mod own;
 mod position;
 mod pressure;
 mod tasks;
+mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -86,7 +86,7 @@ fn read(counters: &Counters, wanted: &BTreeMap<String, u64>) -> BTreeMap<String,
 }
 
 /// Bytes received and sent per interface.
-fn parse(text: &str) -> BTreeMap<String, (u64, u64)> {
+pub(super) fn parse(text: &str) -> BTreeMap<String, (u64, u64)> {
     let line = |line: &str| {
         let (name, numbers) = line.split_once(':')?;
         let numbers: Vec<&str> = numbers.split_whitespace().collect();

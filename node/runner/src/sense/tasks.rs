@@ -14,6 +14,7 @@ use super::group::{Group, Throttling};
 use super::members::Members;
 use super::memory;
 use super::position::InputFile;
+use super::transfers::Transfers;
 use crate::clock;
 use crate::runner::Key;
 use crate::task_pids::TaskPids;
@@ -65,6 +66,8 @@ pub struct TaskUsage {
     pub memory: u64,
     /// Its read position in its job's file and the size of that file, in bytes, while the file is open.
     pub position: Option<(u64, u64)>,
+    /// The bytes that it has read, written or sent. They are counted only for jobs with sizing settings.
+    pub io_bytes: u64,
 }
 
 /// Run time and run-queue wait time of threads, in nanoseconds.
@@ -90,6 +93,7 @@ struct Meter {
     samples: u64,
     input: InputFile,
     members: Members,
+    transfers: Transfers,
 }
 
 /// Tracks the CPU time of all tasks.
@@ -154,6 +158,7 @@ impl Tasks {
                 if file.is_none() && meter.throttled.1.is_zero() && !meter.is_due() {
                     return None;
                 }
+                let io_bytes = file.map_or(0, |_| meter.transfers.measure(&meter.processes));
                 let file = file.and_then(Option::as_deref);
                 meter
                     .members
@@ -166,6 +171,7 @@ impl Tasks {
                     throttled: meter.throttled.0,
                     memory: memory::working_set(&meter.processes, accounted) + meter.members.memory,
                     position: file.and_then(|file| meter.input.position(file, &meter.processes)),
+                    io_bytes,
                 })
             });
         due.collect()
@@ -259,6 +265,7 @@ impl Meter {
             samples: 0,
             input: InputFile::default(),
             members: Members::default(),
+            transfers: Transfers::default(),
         };
         let age = Duration::from_nanos(clock::monotonic()).saturating_sub(began);
         Some((meter, age))

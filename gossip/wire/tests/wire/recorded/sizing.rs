@@ -41,6 +41,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         wanted: Some(size),
         at: Time(8),
         cpu_ms: 1_500,
+        io_bytes: 0,
         progress: 4_000,
         counts,
         latencies: latencies.clone(),

@@ -259,6 +259,7 @@ impl UsageMeter {
             at: last.at,
             cpu_ms: u64::try_from(last.usage.cpu.as_millis()).unwrap_or(u64::MAX),
             progress: last.progress,
+            io_bytes: last.usage.io_bytes,
             counts: last.counts,
             latencies: std::mem::take(&mut self.inflow.latencies),
             sources: self.inflow.fresh(now).map(|(node, _)| *node).collect(),

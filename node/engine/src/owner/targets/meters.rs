@@ -28,13 +28,20 @@ pub(super) struct Rates {
     pub(super) errors: f64,
     pub(super) connections: f64,
     pub(super) progress: f64,
+    pub(super) io_bytes: f64,
 }
 
-/// The counters of a report: its time, the CPU time, the progress and the traffic.
-type Counters = (Time, u64, u64, RequestCounts);
+/// The counters of a report: its time, the CPU time, the progress, the bytes and the traffic.
+type Counters = (Time, u64, u64, u64, RequestCounts);
 
 const fn counters(report: &UsageReport) -> Counters {
-    (report.at, report.cpu_ms, report.progress, report.counts)
+    (
+        report.at,
+        report.cpu_ms,
+        report.progress,
+        report.io_bytes,
+        report.counts,
+    )
 }
 
 /// The owner's view of one placement.
@@ -84,7 +91,7 @@ impl Meter {
     /// Computes the rates since the last call. Returns whether there was a new reading.
     #[allow(clippy::cast_precision_loss)]
     fn advance(&mut self) -> bool {
-        let ((at, cpu_ms, progress, counts), report) = (self.base, &self.report);
+        let ((at, cpu_ms, progress, io_bytes, counts), report) = (self.base, &self.report);
         let seconds = report.at.since(at).as_secs_f64();
         // The first report may precede the first reading, and the clock of a restarted host may have been set back.
         let is_first = at == Time::ZERO || report.at < at;
@@ -100,6 +107,7 @@ impl Meter {
                 errors: rate(counts.errors),
                 connections: rate(counts.connections),
                 progress: rate(report.progress.saturating_sub(progress)) / 1e3,
+                io_bytes: rate(report.io_bytes.saturating_sub(io_bytes)),
             });
         } else if !is_first {
             return false;

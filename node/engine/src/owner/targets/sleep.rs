@@ -9,6 +9,8 @@ use crate::job::Job;
 
 /// A service whose tasks together use this many cores is busy, also without connections.
 const BUSY: f64 = 0.05;
+/// So is one with a task that moves this many bytes per second. Health checks and logs stay below it.
+const BUSY_BYTES: f64 = 100_000.0;
 
 impl Supervision {
     /// The service's `sleep_after`, once it has been idle for that long.
@@ -17,7 +19,12 @@ impl Supervision {
         let has_traffic = meters.active().any(|(_, meter, rates)| {
             meter.report.counts.open > 0 || rates.arrived + rates.connections > 0.0
         });
-        let is_busy = meters.active().map(|(.., rates)| rates.used).sum::<f64>() >= BUSY;
+        let is_busy = meters.active().map(|(.., rates)| rates.used).sum::<f64>() >= BUSY
+            || meters
+                .active()
+                .any(|(.., rates)| rates.io_bytes >= BUSY_BYTES);
+        // An earlier version may have accepted such a job.
+        let may_sleep = may_sleep && job.spec.direct_network().is_none();
         let is_up = job.placed().any(|(_, task)| task.ready_since.is_some());
         if has_traffic || is_busy || !is_up || !may_sleep || job.wanted() == 0 {
             self.idle_since = None;

@@ -40,6 +40,7 @@ impl Readings {
         }
         let mut usage = TaskUsage::default();
         (usage.cpu, usage.memory) = (Duration::from_secs_f64(instance.cpu), workload.memory);
+        usage.io_bytes = workload.io_rate * over.as_secs();
         if let Kind::Compute(program) = &workload.kind {
             let (sizing, share) = (&runs.spec.sizing, |total| {
                 (total as f64 * instance.done) as u64

@@ -170,3 +170,14 @@ fn a_short_task_teaches_its_memory() {
     }
     assert_eq!(world.load("convert").finished.len(), 6);
 }
+
+#[test]
+fn a_service_that_transfers_data_stays_awake() {
+    for (io_rate, tasks) in [(2_000_000, 1), (5_000, 0)] {
+        let mut workload = Workload::requests(APP, 0.0);
+        workload.io_rate = io_rate;
+        let (mut world, _) = start(workload, sleeping());
+        world.run_for(6 * MINUTE);
+        assert_eq!(count(&world), tasks);
+    }
+}
