@@ -346,6 +346,18 @@ impl Learned {
         self.expected(class)?.get(*column).copied()
     }
 
+    /// Number of run time observations of a class on one platform. Old ones count less.
+    #[doc(hidden)]
+    pub fn timed_on(&self, class: ClassId, platform: &str) -> f64 {
+        let cell = || {
+            self.rows
+                .get(&class)?
+                .cells
+                .get(&self.columns.get(platform)?.0)
+        };
+        cell().map_or(0.0, |cell| cell.count)
+    }
+
     /// Number of run time observations of a class, over all platforms.
     pub fn timed(&self, class: ClassId) -> f64 {
         let row = self.rows.get(&class);

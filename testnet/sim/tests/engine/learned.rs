@@ -193,6 +193,8 @@ fn start_after_fault(
     run(&mut world, nodes[0], spec("encode", "n1", 4, 2_000));
     let is_known = |w: &World| speed(w, nodes[0], "encode", "slow").is_some_and(|it| it < 0.1);
     assert!(world.run_until(60 * SECOND, is_known));
+    // The first publication has only the first run.
+    world.run_for(15 * SECOND);
     world
         .submit(nodes[0], spec("other", "n1", 4, busy_millis))
         .unwrap();
@@ -482,4 +484,20 @@ fn a_run_that_was_partly_throttled_is_not_learned() {
     run(&mut world, host, spec("hot", "n0", 1, 10_000));
     world.run_for(120 * SECOND);
     assert!(seconds(&world, host, "hot", "slow").is_some());
+}
+
+#[test]
+fn one_long_run_does_not_make_a_task_wait() {
+    let (mut world, nodes) = formed(1, 2);
+    run(&mut world, nodes[0], spec("encode", "n0", 1, 40_000));
+    run(&mut world, nodes[0], spec("encode", "n1", 4, 2_000));
+    let is_known = |w: &World| speed(w, nodes[0], "encode", "slow").is_some_and(|it| it < 0.25);
+    assert!(world.run_until(60 * SECOND, is_known));
+    let mut anywhere = spec("encode", "n0", 5, 30_000);
+    anywhere.constraints.clear();
+    let job = world.submit(nodes[0], anywhere).unwrap();
+    assert!(world.run_until(
+        SECOND,
+        |w| w.starts.keys().filter(|it| it.job == job).count() == 5
+    ));
 }

@@ -4,9 +4,9 @@ use std::cell::OnceCell;
 use std::time::Duration;
 
 use starling_gossip::Gossip;
-use starling_placement::Need;
-use starling_placement::delay::platform_delay;
+use starling_placement::delay::{MIN_RUNS, is_clearly_faster, platform_delay};
 use starling_placement::select::Purpose;
+use starling_placement::{Need, Speed};
 
 use crate::knowledge::Knowledge;
 
@@ -23,7 +23,7 @@ pub(super) struct PlatformDelays<'a> {
     waiting: (usize, Duration),
     gossip: &'a Gossip,
     knowledge: &'a Knowledge,
-    fastest: OnceCell<f64>,
+    fastest: OnceCell<Option<Speed>>,
 }
 
 impl<'a> PlatformDelays<'a> {
@@ -44,16 +44,27 @@ impl<'a> PlatformDelays<'a> {
     /// The remaining time for which the job avoids `platform`, if it does.
     pub(super) fn remaining(&self, platform: &str) -> Option<Duration> {
         let (tasks, waited) = self.waiting;
-        let speed = |platform| self.knowledge.classes().speed(self.need.class, platform);
+        let (class, learned) = (self.need.class, self.knowledge.own());
+        let speed = |platform| {
+            let is_measured = learned.is_none_or(|it| it.timed_on(class, platform) >= MIN_RUNS);
+            self.knowledge
+                .classes()
+                .speed(class, platform)
+                .filter(|_| is_measured)
+        };
         let fastest = || {
             let nodes = self.gossip.members().filter_map(as_candidate(self.gossip));
             nodes
                 .filter(|node| Purpose::Place.admits(&self.need, node))
                 .filter_map(|node| speed(node.facts.platform))
-                .fold(0.0, |fastest, speed| speed.relative.max(fastest))
+                .max_by(|a, b| a.relative.total_cmp(&b.relative))
         };
-        let delay = platform_delay(&speed(platform)?, tasks, || {
-            *self.fastest.get_or_init(fastest)
+        let here = speed(platform)?;
+        let delay = platform_delay(&here, tasks, || {
+            let fastest = self.fastest.get_or_init(fastest);
+            fastest
+                .filter(|it| is_clearly_faster(it, &here))
+                .map_or(0.0, |it| it.relative)
         });
         delay.checked_sub(waited).filter(|left| !left.is_zero())
     }
