@@ -1,6 +1,7 @@
 //! The division of a project's quota among the owners of its jobs.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +75,59 @@ pub fn divide(quota: &Amounts, owners: &[(&Amounts, &[Request])]) -> Vec<Amounts
             (*next, *given) = (*next + 1, 0);
         }
     }
+}
+
+/// An owner's part in preemption within a quota.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Precedence {
+    /// The placed tasks that a higher priority may preempt.
+    #[serde(rename = "p")]
+    pub preemptible: BTreeMap<Priority, Amounts>,
+    /// The unplaced tasks above the priority `batch`, and whether the quota holds them back.
+    #[serde(rename = "w")]
+    pub waiting: Vec<(Request, bool)>,
+}
+
+/// A priority, and the most that an owner's preemptible tasks of that priority may use. Repeating it preempts no more.
+#[doc(hidden)]
+pub type Ceiling = (Priority, Amounts);
+
+/// The next owner that must preempt tasks for waiting ones of a higher priority. `usage` is that of all owners.
+///
+/// One owner preempts at a time, because whole tasks may free more than was asked for.
+#[doc(hidden)]
+pub fn next_ceiling(
+    quota: &Amounts,
+    mut usage: Amounts,
+    owners: &[&Precedence],
+) -> Option<(usize, Ceiling)> {
+    let mut waiting: Vec<_> = owners.iter().flat_map(|it| &it.waiting).collect();
+    waiting.sort_by_key(|(it, is_blocked)| (Reverse(it.priority), *is_blocked, it.since));
+    waiting.into_iter().find_map(|(request, is_blocked)| {
+        let lower = owners.iter().enumerate().flat_map(|(at, it)| {
+            it.preemptible
+                .range(..request.priority)
+                .map(move |(priority, used)| (*priority, at, used))
+        });
+        let mut room = quota.clone();
+        for (.., used) in lower.clone() {
+            room = room.map(|name, left| left.saturating_add(used.get(name)));
+        }
+        room.subtract(&usage, 1);
+        let units = room.times(&request.unit).min(request.count.into());
+        usage.add(&request.unit, units);
+        let excess = quota.map(|name, limit| usage.get(name).saturating_sub(limit));
+        let lacking = excess.iter().filter(|(name, excess)| {
+            *is_blocked && units > 0 && *excess > 0 && request.unit.get(name) > 0
+        });
+        let useful = lower.filter(|(.., used)| lacking.clone().any(|(name, _)| used.get(name) > 0));
+        let (priority, at, used) = useful.min_by_key(|it| it.0)?;
+        let most =
+            lacking.map(|(name, excess)| (name.to_owned(), used.get(name).saturating_sub(excess)));
+        Some((at, (priority, most.collect())))
+    })
 }
 
 #[cfg(test)]

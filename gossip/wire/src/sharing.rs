@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use starling_placement::preempt::Cost;
-use starling_placement::quota::Request;
+use starling_placement::quota::{Ceiling, Precedence, Request};
 use starling_placement::{
     Amounts, ClassId, Constraint, NodeLoad, Priority, Resources, Share, Terms,
 };
@@ -149,6 +149,9 @@ pub struct UsageReport {
     /// The version of that allowance.
     #[serde(rename = "v", skip_serializing_if = "is_default")]
     pub version: u64,
+    /// The tasks that may preempt or be preempted. An older owner reports none.
+    #[serde(rename = "p", skip_serializing_if = "is_default")]
+    pub precedence: Precedence,
 }
 
 /// A project's settings and ledger. Every node has a table of these.
@@ -301,6 +304,9 @@ pub enum SharingMessage {
         /// Increases with each change of the allowance.
         #[serde(rename = "v")]
         version: u64,
+        /// Asks the owner to preempt tasks for a higher priority.
+        #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
+        ceiling: Option<Ceiling>,
     },
     /// Entries of the project table.
     #[serde(rename = "j")]

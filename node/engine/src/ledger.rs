@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_placement::Amounts;
-use starling_placement::quota::divide;
+use starling_placement::quota::{Ceiling, divide, next_ceiling};
 use starling_wire::sharing::{SharingMessage, Usage, UsageReport};
 use starling_wire::{NodeId, Time};
 
@@ -32,6 +32,13 @@ struct Account {
     has: Amounts,
     granted: Amounts,
     version: u64,
+}
+
+impl Account {
+    /// Whether the quota holds back a task above the priority `batch`.
+    fn is_blocked(&self) -> bool {
+        self.report.precedence.waiting.iter().any(|it| it.1)
+    }
 }
 
 /// The accounts of the projects whose ledger this node is, by project and owner.
@@ -77,11 +84,15 @@ impl Ledger {
         account.has = quota.map(|name, _| report.allowance.get(name).max(unconfirmed(name)));
         account.version = account.version.max(report.version);
         report.requests.truncate(MAX_REQUESTS);
+        report.precedence.waiting.truncate(MAX_REQUESTS);
         (account.report, account.heard) = (report, now);
 
         let mut receivers = grant(accounts, quota, is_warm, now);
-        if !receivers.contains(&owner) {
-            receivers.push(owner);
+        let ceiling = ceiling(accounts, quota, now).filter(|_| is_warm);
+        for to in [owner].into_iter().chain(ceiling.as_ref().map(|it| it.0)) {
+            if !receivers.contains(&to) {
+                receivers.push(to);
+            }
         }
         let messages = receivers.into_iter().filter_map(|to| {
             let mut others = Usage::default();
@@ -98,11 +109,31 @@ impl Ledger {
                     others,
                     allowance,
                     version,
+                    ceiling: ceiling.clone().filter(|it| it.0 == to).map(|it| it.1),
                 },
             ))
         });
         messages.collect()
     }
+}
+
+/// The owner that must preempt tasks. There is none while a report is overdue, because a successor may report the same tasks.
+fn ceiling(
+    accounts: &BTreeMap<NodeId, Account>,
+    quota: &Amounts,
+    now: Time,
+) -> Option<(NodeId, Ceiling)> {
+    let (mut usage, mut nodes, mut owners) = (Amounts::default(), Vec::new(), Vec::new());
+    for (node, Account { report, heard, .. }) in accounts {
+        if now.since(*heard) <= REPORT_INTERVAL * 5 / 4 {
+            usage.add(&report.usage.guaranteed, 1);
+            nodes.push(*node);
+            owners.push(&report.precedence);
+        } else if report.usage.guaranteed.iter().any(|it| it.1 > 0) {
+            return None;
+        }
+    }
+    next_ceiling(quota, usage, &owners).map(|(at, ceiling)| (nodes[at], ceiling))
 }
 
 /// Moves each allowance towards its owner's part of the quota. Returns the owners whose allowance has changed.
@@ -132,10 +163,22 @@ fn grant(
     });
     // After a partition or with a lower quota, only established replicas start until the usage is within the quota.
     let excess = quota.map(|name, limit| total.get(name).saturating_sub(limit));
+    // Other owners start no batch task in the place of a victim while a higher priority lacks its part.
+    let mut lacking = Amounts::default();
+    for (account, part) in accounts.values().zip(&parts).filter(|it| it.0.is_blocked()) {
+        lacking.add(
+            &part.map(|name, part| part.saturating_sub(account.has.get(name))),
+            1,
+        );
+    }
     let (mut changed, mut raised) = (Vec::new(), Amounts::default());
     for ((owner, account), part) in accounts.iter_mut().zip(parts) {
         let granted = part.map(|name, part| {
             let has = account.has.get(name);
+            let part = match lacking.get(name) > 0 && !account.is_blocked() {
+                true => account.report.established.get(name),
+                false => part,
+            };
             let most = has
                 .saturating_add(free.get(name))
                 .saturating_sub(excess.get(name));

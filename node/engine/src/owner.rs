@@ -214,9 +214,14 @@ impl Owner {
                 others,
                 allowance,
                 version,
+                ceiling,
             } => {
-                self.placer()
-                    .on_allowance(from, &project, others, (allowance, version), ctx);
+                let is_current =
+                    self.placer()
+                        .on_allowance(from, &project, others, (allowance, version), ctx);
+                if let Some(ceiling) = ceiling.filter(|_| is_current && ctx.is_admin(&from)) {
+                    self.preempt_in_project(&project, &ceiling, ctx);
+                }
             }
             _ => {}
         }

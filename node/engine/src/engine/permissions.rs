@@ -157,7 +157,11 @@ impl<'a> Screen<'a> {
             // Every member has a vote. The handler compares the sender of a claim with the volume's home.
             SharingMessage::Quorum(_) => {}
             SharingMessage::Declared(message) => return self.admit_declared(message),
-            SharingMessage::Usage(entry, _) => return self.admit_project(entry),
+            SharingMessage::Usage(entry, report) => {
+                // Nothing is preempted at a worker's request.
+                report.precedence.waiting.clear();
+                return self.admit_project(entry);
+            }
             SharingMessage::Projects(all) => all.retain_mut(|entry| self.admit_project(entry)),
         }
         true

@@ -14,6 +14,7 @@ pub(super) mod offers;
 mod pending_claims;
 mod placement_index;
 mod platforms;
+mod precedence;
 pub(super) mod predictions;
 mod preempt;
 mod queue;

@@ -93,6 +93,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         requests,
         allowance: cpu(4),
         version: 8,
+        ..UsageReport::default()
     };
     let (tasks, reason) = (vec![(task(1), 9)], String::from("reason"));
     let all = [
@@ -165,6 +166,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
                 others: usage,
                 allowance: cpu(4),
                 version: 8,
+                ceiling: None,
             },
         ),
         ("projects", M::Projects(vec![entry])),

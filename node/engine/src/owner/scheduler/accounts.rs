@@ -237,6 +237,7 @@ impl Placer<'_> {
         }
     }
 
+    /// Returns whether the message is a current one of the project's ledger.
     pub(in crate::owner) fn on_allowance(
         &mut self,
         from: NodeId,
@@ -244,22 +245,23 @@ impl Placer<'_> {
         others: Usage,
         (allowance, version): (Amounts, u64),
         ctx: &Ctx<'_>,
-    ) {
+    ) -> bool {
         let accounts = &mut self.scheduler.accounts;
         let account = accounts
             .all
             .get_mut(project)
             .filter(|it| it.ledger.is_some_and(|(_, node)| node == from));
         let Some(account) = account.filter(|account| version >= account.version) else {
-            return;
+            return false;
         };
         account.unanswered_since = None;
         if account.is_outdated {
-            return;
+            return false;
         }
         // A lowered allowance is confirmed with the next report.
         accounts.is_touched |= version > account.version;
         (account.others, account.allowance, account.version) = (Some(others), allowance, version);
         self.wake_within_quota(project, ctx);
+        true
     }
 }

@@ -29,24 +29,24 @@ const GROWTH_PARTS: u32 = 16;
 
 /// The unplaced tasks of a job that need allowance.
 #[derive(Clone, Copy, Default)]
-struct Unplaced {
+pub(super) struct Unplaced {
     /// Replicas that have run, and are being restarted, rescheduled or updated.
-    returning: u32,
-    new: u32,
+    pub(super) returning: u32,
+    pub(super) new: u32,
 }
 
 /// The amounts that start together: one task, or a whole gang. Also returns the number of tasks in them.
-fn unit_of(job: &Job) -> (Amounts, u32) {
+pub(super) fn unit_of(job: &Job) -> (Amounts, u32) {
     let tasks = if job.spec.sharing.gang { job.len() } else { 1 };
     (job.spec.amounts(tasks), tasks.max(1))
 }
 
-fn count(tasks: usize) -> u32 {
+pub(super) fn count(tasks: usize) -> u32 {
     u32::try_from(tasks).unwrap_or(u32::MAX)
 }
 
 impl Placer<'_> {
-    fn unplaced(&self, job: &Job, now: Time) -> Unplaced {
+    pub(super) fn unplaced(&self, job: &Job, now: Time) -> Unplaced {
         let entry = self.scheduler.queue.get(&job.queue_key());
         let (mut returning, mut queued) = (0, entry.map_or(0, |entry| count(entry.count())));
         let replicas = (0..).zip(&job.tasks).take_while(|_| is_service(&job.spec));
@@ -338,6 +338,7 @@ impl Placer<'_> {
         let Some(quota) = ctx.projects.quota(project) else {
             return Some(report);
         };
+        report.precedence = self.precedence(project, quota, ctx);
         let mut placed = self.scheduler.placed(project, self.jobs).guaranteed;
         for job in jobs().filter(|job| job.spec.priority() > Priority::BestEffort) {
             // A replica that waits for its replacement still runs.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt;
+use starling_placement::quota::Ceiling;
 use starling_units::Backoff;
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::{Epoch, NodeId, Outcome, Restart, TaskId};
@@ -51,6 +52,29 @@ impl Owner {
                 task.withdraw(ctx.now);
                 self.fill(id.job, ctx);
             }
+        }
+    }
+
+    /// Stops tasks so that others of a higher priority fit into their project's quota.
+    pub(in crate::owner) fn preempt_in_project(
+        &mut self,
+        project: &str,
+        ceiling: &Ceiling,
+        ctx: &mut Ctx<'_>,
+    ) {
+        let reason = format!(
+            "preempted for a higher priority within the quota of {}",
+            crate::text::project(project)
+        );
+        for id in self.placer().tasks_above(project, ceiling, ctx) {
+            let Some(mut task) = self.jobs.task_mut(id) else {
+                continue;
+            };
+            task.withdraw(ctx.now);
+            if let (Some(node), epoch) = (task.node, task.epoch) {
+                self.on_preempted(node, &[(id, epoch)], reason.clone(), ctx);
+            }
+            self.schedule_halts(id.job, Duration::ZERO, ctx);
         }
     }
 
@@ -109,7 +133,7 @@ impl Owner {
             return violated!("{id} was evicted: unknown task");
         };
         let preemption = self.scheduler.take_preemption(id, task.epoch);
-        if !is_gang && task.leaves_at.is_some() {
+        if !is_gang && task.leaves_at.is_some() && preemption.is_none() {
             // Updates, scaling and sleep are routine, and have their own events.
             task.retire_placement(from, "it was no longer needed".to_owned(), ctx.now);
             return self.reschedule(id, Duration::ZERO, ctx);

@@ -215,3 +215,31 @@ fn best_effort_tasks_use_idle_reservations_and_yield_them() {
     start(&mut world, node, batch("batch", 3, 1_000, HOUR));
     await_running(&mut world, spare, 1, SECOND);
 }
+
+#[test]
+fn a_service_preempts_batch_tasks_within_its_quota() {
+    // The owners of two batch jobs, the service's size, and the number of victims.
+    for (owners, cpu, victims) in [([0, 0], 500, 1), ([1, 2], 700, 2), ([0, 1], 1_500, 3)] {
+        let (mut world, nodes) = cluster(1, 4, 0);
+        set_project(&mut world, nodes[0], "home", None, Some(2_000));
+        let jobs = [("home/a", owners[0]), ("home/b", owners[1])]
+            .map(|(name, owner)| start(&mut world, nodes[owner], batch(name, 2, 500, HOUR)));
+        let wiki = world
+            .submit(nodes[0], service("home/wiki", 1, cpu))
+            .unwrap();
+        await_running(&mut world, wiki, 1, 20 * SECOND);
+        // This one would not fit without any batch task either.
+        let large = world
+            .submit(nodes[3], service("home/large", 1, 1_900))
+            .unwrap();
+        world.run_for(60 * SECOND);
+        assert_eq!(preemptions(&world).len(), victims);
+        for (job, node) in [(large, nodes[3]), (wiki, nodes[0])] {
+            world.command(node, Command::Stop(Target::Job(job)));
+            world.run_for(5 * SECOND);
+        }
+        for job in jobs {
+            await_running(&mut world, job, 2, 20 * SECOND);
+        }
+    }
+}
