@@ -138,19 +138,28 @@ fn column(name: &str) -> String {
     let pressed = name.strip_prefix("pressed:");
     match pressed.and_then(|pressed| pressed.split_once('/')) {
         Some((resource, level)) => format!("under {resource}, {level} of 4"),
-        None => name.to_owned(),
+        None => match name {
+            "size:cpu" => "CPU of a task",
+            "size:memory" => "memory of a task",
+            "size:need" => "CPU of all tasks",
+            "size:knee" => "most CPU of a task",
+            "size:work" => "CPU time of a task",
+            "size:serial" => "serial part",
+            name => name,
+        }
+        .to_owned(),
     }
 }
 
-/// Formats a value in its column's unit: a duration, a thread count, a percentage or a factor.
+/// Formats a value in its column's unit.
 fn value(cell: &CellView, value: f64) -> String {
-    if cell.column.starts_with("platform:") {
-        units::seconds(value)
-    } else if cell.column == "threads" {
-        format!("{value:.2}")
-    } else if cell.column.starts_with("exerts:") {
-        format!("+{:.0}%", (value * 100.0).max(0.0))
-    } else {
-        format!("{value:.2}x")
+    match cell.column.split_once(':').unwrap_or((&cell.column, "")) {
+        ("platform", _) | ("size", "work") => units::seconds(value),
+        ("threads", _) => format!("{value:.2}"),
+        ("exerts", _) => format!("+{:.0}%", (value * 100.0).max(0.0)),
+        ("size", "memory") => format!("{value:.0}MiB"),
+        ("size", "serial") => units::percent(value.min(1.0)),
+        ("size", _) => format!("{value:.2} cores"),
+        _ => format!("{value:.2}x"),
     }
 }

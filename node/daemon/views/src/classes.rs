@@ -15,6 +15,8 @@ use super::views::node_ref;
 const MAX_NEIGHBOURS: usize = 3;
 /// Maximum number of classes in the interference table. Those with the most measurements are chosen.
 const MAX_PAIRED: usize = 48;
+/// The standard deviation of a logarithm that was measured once.
+const PRIOR_DEVIATION: f64 = 0.25;
 
 /// The classes, sorted by name.
 pub fn classes(engine: &Engine) -> Vec<ClassView> {
@@ -53,13 +55,23 @@ fn class(engine: &Engine, name: &str, names: &BTreeMap<ClassId, &str>) -> ClassV
 fn cell(engine: &Engine, class: &str, column: &str) -> Option<CellView> {
     let (gossip, now) = (engine.gossip(), engine.gossip().date());
     let summary = gossip.observations().summary(class, column, now)?;
-    let spread = EIGHTY * summary.variance.sqrt();
-    // Exerted pressure and thread counts are linear. All other columns are logarithms.
-    let is_plain = matches!(
-        column_of(column),
-        Some(Column::Exerts { .. } | Column::Threads)
-    );
-    let to_linear = |value: f64| if is_plain { value } else { value.exp() };
+
+    // All other columns are logarithms.
+    let is_plain = column == "size:serial"
+        || matches!(
+            column_of(column),
+            Some(Column::Exerts { .. } | Column::Threads)
+        );
+    // The variance of few values is too low, and that of one value is 0.
+    let prior = f64::from(!is_plain) * (PRIOR_DEVIATION / summary.count.max(1.0)).powi(2);
+    let spread = EIGHTY * (summary.variance + prior).sqrt();
+    let to_linear = |value: f64| {
+        if is_plain {
+            value.max(0.0)
+        } else {
+            value.exp()
+        }
+    };
     let observers = gossip.observations().said(class, column).into_iter();
     let observers = observers.map(|report| ObserverView {
         node: node_ref(engine, &report.node),

@@ -120,6 +120,7 @@ impl Monitor {
         if held.ran {
             self.pressure
                 .moved(held.class_name().to_owned(), false, now);
+            self.pressure.limit_blame(held.class_name(), held.cpu.total);
         }
         self.slowdown.end(task, class, held.demand().max_slowdown);
         self.release_cpu(held.cpu.used(), tasks);

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use starling_placement::Excess;
 use starling_wire::{Epoch, TaskId};
 
 use super::pressure::{Measured, Measurement};
@@ -22,6 +23,8 @@ const SPANS: [Duration; 3] = [
 const MAX_SLOWDOWN: f64 = 64.0;
 /// Disk traffic in bytes per second below which a task causes no I/O contention: a few pages.
 const DISK_IDLE: u64 = 16 << 10;
+/// The cores and the disk bytes per second from which a task can account for all of its host's pressure.
+const FULL_BLAME: (f64, f64) = (0.1, 256e3);
 
 /// The CPU measurements of one span.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -49,6 +52,19 @@ impl CpuTime {
     fn spares_disks(self) -> bool {
         let most = DISK_IDLE.saturating_mul(self.over.as_secs().max(1));
         self.disk_bytes.is_some_and(|bytes| bytes <= most)
+    }
+
+    /// The part of the pressure on each resource that a task with this activity may be blamed for.
+    #[allow(clippy::cast_precision_loss)]
+    pub(super) fn blame(self) -> Excess {
+        let Some(share) = self.share() else {
+            return [1.0; 4];
+        };
+        let cpu = (share.threads / FULL_BLAME.0).min(1.0);
+        let io = self.disk_bytes.map_or(1.0, |bytes| {
+            (bytes as f64 / self.over.as_secs_f64() / FULL_BLAME.1).min(1.0)
+        });
+        [cpu, cpu, io, cpu]
     }
 
     /// Evaluates the span. Returns `None` if it is too short.
@@ -204,6 +220,7 @@ impl Host {
                 continue;
             }
             let threads = held.cpu.take(total);
+            self.monitor.pressure.limit_blame(held.class_name(), total);
             used += held.cpu.used();
             self.monitor.measured.extend(
                 threads.map(|threads| Measurement::new(held.class_name(), held.cpu.usage(threads))),

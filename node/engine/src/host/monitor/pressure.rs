@@ -105,6 +105,8 @@ pub(super) struct PressureHistory {
     /// A single task that started or exited while readings were settled: its class, whether it started, and the excess
     /// before.
     moved: Option<(String, bool, [u32; 4])>,
+    /// The CPU time of that task.
+    moved_cpu: CpuTime,
     /// Time of the last reading at which the machine's CPU was throttled.
     pub(super) throttled_at: Option<Time>,
 }
@@ -127,10 +129,10 @@ impl PressureHistory {
             return None;
         }
         let (class, started, before) = self.moved.take()?;
-        let mut exerted = Excess::default();
+        let mut exerted = self.moved_cpu.blame();
         for (at, exerted) in exerted.iter_mut().enumerate() {
             let grown = f64::from(self.present[at]) - f64::from(before[at]);
-            *exerted = if started { grown } else { -grown } / 1e3;
+            *exerted *= if started { grown } else { -grown } / 1e3;
         }
         Some(Measurement::new(class, Measured::Exerted(exerted)))
     }
@@ -146,6 +148,18 @@ impl PressureHistory {
         let settled = self.is_settled();
         self.still = None;
         self.moved = settled.then_some((class, started, self.present));
+        self.moved_cpu = CpuTime::default();
+    }
+
+    /// Records the activity of a task, so that an idle one is not blamed for load that began with it.
+    pub(super) fn limit_blame(&mut self, class: &str, cpu: CpuTime) {
+        if self
+            .moved
+            .as_ref()
+            .is_some_and(|(moved, ..)| moved == class)
+        {
+            self.moved_cpu = cpu;
+        }
     }
 
     /// Whether the last reading reflects exactly the tasks that are running now.
@@ -312,5 +326,31 @@ mod tests {
         assert_eq!(read(&mut history, 5, [20, 0, 0, 0]), None);
         let [_, memory, ..] = exerted(read(&mut history, 9, [20, 128, 0, 0]), "stream");
         assert!(memory > 0.9, "{memory}");
+    }
+
+    #[test]
+    fn an_idle_task_is_not_blamed_for_load_that_starts_with_it() {
+        let exerted = |millis, disk_bytes| {
+            let (mut history, at) = (PressureHistory::default(), |seconds| {
+                Time::ZERO + Duration::from_secs(seconds)
+            });
+            history.sample(Pressure::default(), 0, at(0));
+            history.sample(Pressure::default(), 0, at(10));
+            history.moved("cache".into(), true, at(10));
+            let cpu = CpuTime {
+                over: Duration::from_secs(10),
+                wanted: Duration::from_millis(millis),
+                disk_bytes,
+                ..CpuTime::default()
+            };
+            history.limit_blame("cache", cpu);
+            history.sample([128; 4].into(), 1, at(11));
+            match history.sample([128; 4].into(), 1, at(20)).map(|it| it.what) {
+                Some(Measured::Exerted(excess)) => excess,
+                other => panic!("{other:?}"),
+            }
+        };
+        assert!(exerted(10, Some(0)).iter().all(|it| *it < 0.02));
+        assert!(exerted(5_000, Some(1 << 30)).iter().all(|it| *it > 0.9));
     }
 }
