@@ -26,6 +26,8 @@ mod features;
 mod fill;
 mod floor;
 mod gauss;
+#[doc(hidden)]
+pub mod input;
 mod learned;
 mod matrix;
 mod model;

@@ -39,6 +39,9 @@ pub const MAX_VARIANCE: f32 = MAX_LOG * MAX_LOG;
 /// Maximum sample count.
 pub const MAX_COUNT: u32 = 1_000_000;
 
+/// Prefix of the column with the logarithm of the seconds per MB of input. A platform follows.
+#[doc(hidden)]
+pub const PER_MB_PREFIX: &str = "per-mb:";
 /// Prefixes of column names.
 const PLATFORM_PREFIX: &str = "platform:";
 const CONTENTION_PREFIX: &str = "pressed:";

@@ -132,6 +132,9 @@ fn column(name: &str) -> String {
     if let Some(platform) = name.strip_prefix("platform:") {
         return format!("alone on {platform}");
     }
+    if let Some(platform) = name.strip_prefix("per-mb:") {
+        return format!("per MB of input on {platform}");
+    }
     if let Some(resource) = name.strip_prefix("exerts:") {
         return format!("contention on {resource}");
     }
@@ -154,7 +157,7 @@ fn column(name: &str) -> String {
 /// Formats a value in its column's unit.
 fn value(cell: &CellView, value: f64) -> String {
     match cell.column.split_once(':').unwrap_or((&cell.column, "")) {
-        ("platform", _) | ("size", "work") => units::seconds(value),
+        ("platform" | "per-mb", _) | ("size", "work") => units::seconds(value),
         ("threads", _) => format!("{value:.2}"),
         ("exerts", _) => format!("+{:.0}%", (value * 100.0).max(0.0)),
         ("size", "memory") => format!("{value:.0}MiB"),

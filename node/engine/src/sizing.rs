@@ -63,6 +63,9 @@ pub struct TaskUsage {
     /// The bytes that it has read, written or sent since it started.
     #[serde(default)]
     pub io_bytes: u64,
+    /// The bytes that it has read since it started; 0 if unknown.
+    #[serde(default)]
+    pub read_bytes: u64,
 }
 
 /// A request about a job with sizing settings.

@@ -29,6 +29,8 @@ pub struct Workload {
     pub idle_cpu: f64,
     /// The bytes per second that each task reads or writes.
     pub io_rate: u64,
+    /// The bytes that a task of [`Kind::Compute`] reads per second of work.
+    pub input_rate: f64,
     /// The working set of each task, in bytes.
     pub memory: u64,
     /// Whether a task may also use the unreserved CPU of its machine. Otherwise it gets exactly its reservation.
@@ -65,6 +67,7 @@ impl Workload {
             clients: 0,
             idle_cpu: 0.0,
             io_rate: 0,
+            input_rate: 0.0,
             memory: 50 << 20,
             can_burst: false,
             seed: None,

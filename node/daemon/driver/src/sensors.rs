@@ -69,7 +69,7 @@ impl Sensors {
         self.samples.recv().await
     }
 
-    /// Selects the jobs whose usage is part of every sample.
+    /// Selects the jobs whose memory is part of every sample.
     pub(crate) fn follow(&self, engine: &Engine) {
         let sized = engine.hosted().filter_map(|hosted| {
             let sizing = &hosted.spec?.sizing;
@@ -101,6 +101,7 @@ fn read(
         let mut usage = TaskUsage::default();
         (usage.cpu, usage.memory, usage.position) = (task.cpu, task.memory, task.position);
         (usage.throttled, usage.io_bytes) = (task.throttled, task.io_bytes);
+        usage.read_bytes = task.read_bytes;
         (task.task, task.epoch, usage)
     });
     if usage.len() > 0 {

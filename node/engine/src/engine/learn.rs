@@ -1,9 +1,13 @@
 //! Learning class profiles. Local measurements go into the table of observations, and changed cells from any node
 //! update the estimates that placement uses.
 
+mod input;
+
+use std::collections::BTreeSet;
+
 use starling_placement::learn::{Colocation, Pair, PlatformId};
 use starling_placement::{CellEstimate, ClassId, Classes as _, Column, Excess, Learned, RESOURCES};
-use starling_wire::observation::{column_name, column_of};
+use starling_wire::observation::{PER_MB_PREFIX, column_name, column_of};
 use starling_wire::pairs::{PAIRS, PairColumn};
 use starling_wire::{Time, labels};
 
@@ -54,7 +58,8 @@ impl Engine {
                     self.learn_time(class, seconds, &met, neighbours, now);
                 }
                 Measured::Running(seconds, met) => {
-                    if self.is_overdue(class, seconds, &met, neighbours) {
+                    // A task that reads its input may just have more of it.
+                    if met.input.is_none() && self.is_overdue(class, seconds, &met, neighbours) {
                         let imputed = IMPUTED_FACTOR * seconds;
                         self.learn_time(class, imputed, &met, neighbours, now);
                     }
@@ -77,7 +82,7 @@ impl Engine {
             }
         }
         let date = self.gossip.date();
-        let mut changed = false;
+        let (mut changed, mut timed) = (false, BTreeSet::new());
         let cells = self.gossip.take_changed_cells();
         for (class, column) in cells.into_iter().chain(self.aged(date)) {
             changed = true;
@@ -86,6 +91,11 @@ impl Engine {
                 self.knowledge
                     .learned
                     .learn_pairs(ClassId::of(&class), cells);
+            }
+            if column.starts_with(PER_MB_PREFIX)
+                || matches!(column_of(&column), Some(Column::Platform(_)))
+            {
+                timed.insert(class.clone());
             }
             let Some(at) = column_of(&column) else {
                 continue;
@@ -96,6 +106,9 @@ impl Engine {
                 count: summary.count,
             });
             self.knowledge.learned.learn(ClassId::of(&class), at, known);
+        }
+        for class in timed {
+            self.apply_inputs(&class);
         }
         if changed {
             // The new estimates may show that a slowdown limit is exceeded.
@@ -188,7 +201,13 @@ impl Engine {
         neighbours: Option<&[(ClassId, f64)]>,
         now: Time,
     ) {
-        let by_pairs = neighbours.and_then(|it| self.learn_pairs(class, seconds, met, it, now));
+        let typical = seconds / libm::exp(self.input_excess(class, met).unwrap_or(0.0));
+        // The typical input changes with each of the first runs, which would make pairs differ.
+        let is_comparable = met.input.is_none()
+            || self.knowledge.learned.timed(ClassId::of(class)) >= MIN_BASELINE_RUNS - 0.5;
+        let by_pairs = neighbours
+            .filter(|_| is_comparable)
+            .and_then(|it| self.learn_pairs(class, typical, met, it, now));
         self.learn_run(class, seconds, met, by_pairs, now);
     }
 
@@ -264,6 +283,8 @@ impl Engine {
         let platform = &self.gossip.my_fixed().platform;
         let suffered = by_pairs.unwrap_or_else(|| profile.slowdown(&pressure).mean);
         let alone = learned.estimate(id, platform);
+        let per_mb = input::log_input(met)
+            .map(|input| (format!("{PER_MB_PREFIX}{platform}"), log - suffered - input));
         let platform = column_name(Column::Platform(platform));
         let is_known_here = self.gossip.known_values(class, &platform) >= MIN_BASELINE_RUNS;
         let alone = alone.filter(|_| is_known_here || learned.timed(id) >= MIN_BASELINE_RUNS);
@@ -273,9 +294,13 @@ impl Engine {
         let disks_shared = !met.alone && met.excess[IO] > DISKS_SHARED;
         if (slowed < MAX_LOG_SLOWDOWN && !disks_shared) || !is_known_here {
             values.push((platform, log - suffered));
+            values.extend(per_mb);
         }
         if let Some((column, alone)) = Column::pressed(&pressure).zip(alone) {
-            let log = profile.suffered(&pressure, log - alone.mean);
+            let log = profile.suffered(
+                &pressure,
+                log - self.input_excess(class, met).unwrap_or(0.0) - alone.mean,
+            );
             values.push((column_name(column), log));
         }
         for (column, value) in values {

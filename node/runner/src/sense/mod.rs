@@ -150,8 +150,8 @@ impl Sensor {
         self.tasks.totals()
     }
 
-    /// The usage of the tasks that are due after the last measurement: always those of `sized` jobs and those that were
-    /// throttled, and the others after every tenth measurement.
+    /// The usage of the tasks at the last measurement. Memory and sidecars are read each time for `sized` jobs, and
+    /// after every tenth measurement for the others.
     pub fn usage(&mut self, sized: &SizedJobs) -> Vec<TaskUsage> {
         self.tasks.usage(sized, &self.pids)
     }

@@ -68,6 +68,8 @@ pub struct TaskUsage {
     pub position: Option<(u64, u64)>,
     /// The bytes that it has read, written or sent. They are counted only for jobs with sizing settings.
     pub io_bytes: u64,
+    /// The bytes that its processes have read from files and pipes; 0 if unknown.
+    pub read_bytes: u64,
 }
 
 /// Run time and run-queue wait time of threads, in nanoseconds.
@@ -94,6 +96,9 @@ struct Meter {
     input: InputFile,
     members: Members,
     transfers: Transfers,
+    read_bytes: u64,
+    /// The last reading of its working set.
+    memory: u64,
 }
 
 /// Tracks the CPU time of all tasks.
@@ -136,8 +141,9 @@ impl Tasks {
                 meter.group = processes.first().and_then(|pid| Group::of(*pid, runner));
             }
             let span = meter.measure(threads, used_by(processes), elapsed, cpus);
-            meter.total.disk_bytes =
-                disk_bytes(processes).map(|now| now.max(meter.total.disk_bytes.unwrap_or(0)));
+            let (disk, read) = io_counters(processes).unzip();
+            meter.read_bytes = meter.read_bytes.max(read.unwrap_or(0));
+            meter.total.disk_bytes = disk.map(|now| now.max(meter.total.disk_bytes.unwrap_or(0)));
             if !meter.is_best_effort && span.lost + span.wanted >= elapsed / MIN_ACTIVE_DIVISOR {
                 lost += span.lost;
                 active += span.lost + span.wanted.min(elapsed - span.lost);
@@ -148,33 +154,32 @@ impl Tasks {
         (!active.is_zero()).then(|| super::share(nanos(lost), nanos(active)))
     }
 
-    /// The usage of the tasks that are due.
+    /// The usage of the tasks.
     pub(super) fn usage(&mut self, sized: &SizedJobs, pids: &[TaskPids]) -> Vec<TaskUsage> {
-        let due = self
-            .meters
-            .iter_mut()
-            .filter_map(|(&(task, epoch), meter)| {
-                let file = sized.get(&task.job);
-                if file.is_none() && meter.throttled.1.is_zero() && !meter.is_due() {
-                    return None;
-                }
-                let io_bytes = file.map_or(0, |_| meter.transfers.measure(&meter.processes));
-                let file = file.and_then(Option::as_deref);
+        let all = self.meters.iter_mut().map(|(&(task, epoch), meter)| {
+            let file = sized.get(&task.job);
+            if file.is_some() || meter.is_due() {
                 meter
                     .members
                     .measure(pids.iter().flat_map(|it| it.members((task, epoch))));
                 let accounted = meter.group.as_ref().and_then(Group::working_set);
-                Some(TaskUsage {
-                    task,
-                    epoch,
-                    cpu: Duration::from_nanos(meter.used.max(meter.ran) + meter.members.cpu),
-                    throttled: meter.throttled.0,
-                    memory: memory::working_set(&meter.processes, accounted) + meter.members.memory,
-                    position: file.and_then(|file| meter.input.position(file, &meter.processes)),
-                    io_bytes,
-                })
-            });
-        due.collect()
+                meter.memory =
+                    memory::working_set(&meter.processes, accounted) + meter.members.memory;
+            }
+            let io_bytes = file.map_or(0, |_| meter.transfers.measure(&meter.processes));
+            let file = file.and_then(Option::as_deref);
+            TaskUsage {
+                task,
+                epoch,
+                cpu: Duration::from_nanos(meter.used.max(meter.ran) + meter.members.cpu),
+                throttled: meter.throttled.0,
+                memory: meter.memory,
+                position: file.and_then(|file| meter.input.position(file, &meter.processes)),
+                io_bytes,
+                read_bytes: meter.read_bytes,
+            }
+        });
+        all.collect()
     }
 
     /// The totals of the running tasks.
@@ -266,6 +271,8 @@ impl Meter {
             input: InputFile::default(),
             members: Members::default(),
             transfers: Transfers::default(),
+            read_bytes: 0,
+            memory: 0,
         };
         let age = Duration::from_nanos(clock::monotonic()).saturating_sub(began);
         Some((meter, age))
@@ -351,17 +358,20 @@ pub(super) fn used_by(processes: &[u32]) -> u64 {
     nanos_of(ticks.fold(0, u64::saturating_add))
 }
 
-/// Bytes read from and written to disks by processes and their reaped children. Only root can read this for other
-/// users.
-fn disk_bytes(processes: &[u32]) -> Option<u64> {
-    processes.iter().try_fold(0, |sum: u64, pid| {
-        let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-        let bytes = |key| procfs::keyed_in(&text, key);
-        Some(
-            sum.saturating_add(bytes("read_bytes:")?)
-                .saturating_add(bytes("write_bytes:")?),
-        )
-    })
+/// The disk traffic of processes and their reaped children, and all that they have read, in bytes. Only root can read
+/// this for other users.
+fn io_counters(processes: &[u32]) -> Option<(u64, u64)> {
+    processes
+        .iter()
+        .try_fold((0_u64, 0_u64), |(disk, read), pid| {
+            let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+            let bytes = |key| procfs::keyed_in(&text, key);
+            Some((
+                disk.saturating_add(bytes("read_bytes:")?)
+                    .saturating_add(bytes("write_bytes:")?),
+                read.saturating_add(bytes("rchar:")?),
+            ))
+        })
 }
 
 fn nanos_of(ticks: u64) -> u64 {

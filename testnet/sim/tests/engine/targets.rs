@@ -5,6 +5,7 @@ mod faults;
 mod invariants;
 mod ordinary;
 mod services;
+mod signals;
 mod sleep;
 
 use std::time::Duration;

@@ -67,6 +67,8 @@ pub(crate) struct Conditions {
     pub(crate) cpu: Option<CpuShare>,
     /// Whether the machine's CPU was throttled for part of the time.
     pub(crate) was_throttled: bool,
+    /// The bytes that the task has read, if the span is its whole run.
+    pub(crate) input: Option<f64>,
 }
 
 /// The start of a measured span.
@@ -224,6 +226,7 @@ impl PressureHistory {
             alone: mean(sums.running, mark.sums.running) <= ALONE,
             cpu: cpu.since(mark.cpu).share(),
             was_throttled: self.throttled_at.is_some_and(|at| at >= mark.at),
+            input: None,
         }
     }
 }

@@ -174,7 +174,8 @@ impl Allocation {
     ) -> Option<(f64, Conditions)> {
         // The conditions before a restart of the daemon are unknown.
         let start = self.start?;
-        let met = pressure.since(&start, self.cpu.total, now);
+        let mut met = pressure.since(&start, self.cpu.total, now);
+        met.input = self.usage.as_ref().and_then(|it| it.input(start.at, now));
         let needed = self.cpu.throttling.needed_since(Throttling::default())?;
         Some((needed * now.since(start.at).as_secs_f64(), met))
     }

@@ -23,6 +23,8 @@ const MAX_PACING_PERIOD: Duration = Duration::from_secs(10);
 
 /// The seconds over which the use of a quiet task is averaged.
 const QUIET_MEMORY: f64 = 60.0;
+/// Below these bytes and this age, a task has read mostly its own program.
+const MIN_INPUT: (f64, Duration) = (128e3, Duration::from_millis(200));
 
 /// The counters of a task at one time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -144,6 +146,8 @@ struct Pacer {
 #[derive(Clone, Debug, Default)]
 pub(in crate::host) struct UsageMeter {
     pub(super) last: Option<Reading>,
+    /// The bytes per second that it read before the last reading.
+    read_rate: f64,
     /// Recent CPU use in cores.
     used: f64,
     /// Its use over [`QUIET_MEMORY`], and whether that is too much for a quiet task.
@@ -168,6 +172,7 @@ pub(in crate::host) struct UsageMeter {
 
 impl UsageMeter {
     /// Adds a reading. `slowdown` is the factor by which the task has recently waited for a CPU.
+    #[allow(clippy::cast_precision_loss)]
     pub(super) fn read(
         &mut self,
         now: Time,
@@ -187,6 +192,8 @@ impl UsageMeter {
             if seconds < 0.1 {
                 return;
             }
+            self.read_rate =
+                usage.read_bytes.saturating_sub(last.usage.read_bytes) as f64 / seconds;
             reading.had = last.had + cpu.max(seconds * cores(size));
             self.used += (cpu / seconds - self.used) * (seconds / 2.0).min(1.0);
             self.mean_use += (cpu / seconds - self.mean_use) * (seconds / QUIET_MEMORY).min(1.0);
@@ -195,8 +202,19 @@ impl UsageMeter {
                 .observe(now.since(last.at), slowdown * cpu / seconds, usage.memory);
         } else {
             self.sizer.observe(Duration::ZERO, 0.0, usage.memory);
+            self.read_rate = f64::INFINITY;
         }
         (self.last, self.delay) = (Some(reading), slowdown - 1.0);
+    }
+
+    /// The bytes that a task has read since it `started`, if they are enough to be its input. The last reading precedes
+    /// its exit, so a task that was still reading is assumed to have continued.
+    #[allow(clippy::cast_precision_loss)]
+    pub(in crate::host) fn input(&self, started: Time, now: Time) -> Option<f64> {
+        let last = self.last?;
+        let (bytes, age) = (last.usage.read_bytes as f64, last.at.since(started));
+        let more = self.read_rate.min(bytes / age.as_secs_f64()) * now.since(last.at).as_secs_f64();
+        (bytes >= MIN_INPUT.0 && age >= MIN_INPUT.1).then_some(bytes + more)
     }
 
     /// The size with which the task meets its deadline, after `elapsed` of the `allowed` time. `most` is the greatest size

@@ -41,6 +41,7 @@ impl Readings {
         let mut usage = TaskUsage::default();
         (usage.cpu, usage.memory) = (Duration::from_secs_f64(instance.cpu), workload.memory);
         usage.io_bytes = workload.io_rate * over.as_secs();
+        usage.read_bytes = (workload.input_rate * instance.work) as u64;
         if let Kind::Compute(program) = &workload.kind {
             let (sizing, share) = (&runs.spec.sizing, |total| {
                 (total as f64 * instance.done) as u64

@@ -1,0 +1,63 @@
+//! Learning from programs that report no progress.
+
+use std::sync::Arc;
+
+use starling_placement::{ClassId, Classes as _};
+use starling_sim::load::Program;
+use starling_sim::truth::Truth;
+
+use super::*;
+
+/// Two machines and their names. The platform `fast` of the first is 1.5 times as fast as `slow`.
+fn unequal() -> (World, NodeId, [String; 2]) {
+    let mut options = Options::new(2);
+    options.enable_sizing(1);
+    options.truth = Arc::new(Truth {
+        platforms: vec!["fast".into(), "slow".into()],
+        speed: vec![vec![1.0, 1.0 / 1.5]],
+        ..Truth::uniform()
+    });
+    options.machines[1].platform = 1;
+    let names = [0, 1].map(|at| options.machines[at].name.clone());
+    let mut world = World::new(1, options);
+    assert!(world.run_until(MINUTE, World::is_formed));
+    let node = world.nodes()[0];
+    (world, node, names)
+}
+
+/// Submits a job without sizing settings, whose class is its name.
+fn run_on(world: &mut World, name: &str, workload: Workload, machine: Option<&str>) -> JobId {
+    let mut spec = job_for(world, name, workload, Sizing::default());
+    (spec.class, spec.constraints) = (name.into(), machine.map(on).into_iter().collect());
+    world.submit(world.nodes()[0], spec).unwrap()
+}
+
+/// The factor by which a node estimates `fast` to be faster for a class.
+fn speedup(world: &World, node: NodeId, class: &str) -> f64 {
+    let learned = world.engine(node).unwrap().learned();
+    let [fast, slow] =
+        ["fast", "slow"].map(|it| learned.speed(ClassId::of(class), it).unwrap().relative);
+    fast / slow
+}
+
+#[test]
+fn large_inputs_do_not_hide_the_faster_platform() {
+    for (input_rate, expected) in [(2e6, 1.2..1.7), (0.0, 0.0..0.5)] {
+        let (mut world, node, names) = unequal();
+        for (at, work) in [
+            (0, 25.0),
+            (1, 2.0),
+            (0, 60.0),
+            (1, 5.0),
+            (0, 12.0),
+            (1, 3.0),
+        ] {
+            let mut workload = Workload::compute(Program::linear(1.0, work));
+            workload.input_rate = input_rate;
+            run_on(&mut world, "pack", workload, Some(&names[at]));
+            world.run_for(2 * MINUTE);
+        }
+        let speedup = speedup(&world, node, "pack");
+        assert!(expected.contains(&speedup), "{speedup}");
+    }
+}
