@@ -9,7 +9,7 @@ mod right_size;
 mod service;
 mod traffic;
 
-pub use deadline::{DeadlineController, ScaleUp, is_worth_moving};
+pub use deadline::{DeadlineController, ScaleUp, is_worth_moving, size_by_cpu_time};
 pub use layout::{Adjustment, Limits, Replica, adjust};
 pub use right_size::RightSizer;
 pub use service::{Activity, Goal, Requirement, ServiceController, Tuning};

@@ -124,6 +124,14 @@ impl DeadlineController {
     }
 }
 
+/// The size that a task without progress reports needs after `spent` CPU seconds, if its class predicts `work` of them.
+/// A task that exceeds the prediction is assumed to need half as much again. `used` is its present use in cores.
+#[doc(hidden)]
+pub fn size_by_cpu_time(spent: f64, work: f64, used: f64, (elapsed, allowed): (f64, f64)) -> f64 {
+    let time = (AIM * allowed - elapsed).max(allowed / 1e3);
+    ((BLIND_RESERVE * work.max(spent) - spent) / time).min(used / UTILISATION)
+}
+
 /// Whether a task that needs `left` more seconds should start again on a node where it needs `again`.
 pub fn is_worth_moving(elapsed: f64, left: f64, again: f64, allowed: f64) -> bool {
     elapsed + left > 0.9 * allowed && elapsed + again < 0.9 * (elapsed + left)

@@ -31,7 +31,7 @@ pub struct TargetRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<f64>,
     /// Time from the submission or the scheduled start within which each task finishes, in seconds or with a unit
-    /// (`2h`). Without `progress.total` or `progress.file`, tasks keep the size that earlier runs suggest.
+    /// (`2h`). Without `progress.total` or `progress.file`, tasks are sized by the CPU time of earlier runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finish: Option<Quantity>,
 }

@@ -23,7 +23,7 @@ use super::scheduler::capacity::set_variable;
 use crate::context::Ctx;
 use crate::effect::Effect;
 use crate::saved;
-use crate::sizing::estimate::SizeMeasurement;
+use crate::sizing::estimate::{SizeColumn, SizeMeasurement, speed_on};
 use crate::sizing::{Resize, TaskSize, TaskUsage, is_sized_by_owner, report_interval};
 use meter::UsageMeter;
 
@@ -159,6 +159,7 @@ impl Host {
         else {
             return false;
         };
+        let class = held.demand().class;
         let has_quota =
             held.priority() > Priority::BestEffort && ctx.projects.quota(&spec.project).is_some();
         let (size, meter) = (held.demand().resources, held.usage.get_or_insert_default());
@@ -182,13 +183,16 @@ impl Host {
                             size.cpu
                                 .saturating_add(if is_denied { 0 } else { spare.cpu }),
                         );
-                    meter
-                        .pace(
-                            (size.cpu, most),
-                            sizing.total,
-                            (elapsed, Duration::from_millis(ms)),
-                        )
-                        .unwrap_or(size.cpu)
+                    let times = (elapsed, Duration::from_millis(ms));
+                    if sizing.total.is_some() || sizing.file.is_some() {
+                        meter
+                            .pace((size.cpu, most), sizing.total, times)
+                            .unwrap_or(size.cpu)
+                    } else {
+                        let speed = speed_on(class, &ctx.gossip.my_fixed().platform, ctx.knowledge);
+                        let work = SizeColumn::Work.typical(spec, ctx.gossip).unwrap_or(0.0);
+                        meter.pace_blindly(size.cpu, work / speed, times)
+                    }
                 }
                 Some(_) => size.cpu,
             });

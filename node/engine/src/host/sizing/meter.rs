@@ -6,6 +6,7 @@ use std::time::Duration;
 use starling_placement::Resources;
 use starling_placement::sizing::{
     DeadlineController, Latencies, QUIET, RequestCounts, RightSizer, cores, millis,
+    size_by_cpu_time,
 };
 use starling_wire::sizing::{Forecast, Traffic, UsageReport};
 use starling_wire::{NodeId, Time};
@@ -254,6 +255,27 @@ impl UsageMeter {
             size
         });
         pacer.wanted
+    }
+
+    /// The size for a deadline without progress. It never shrinks, because the predicted `work` may be too low.
+    pub(super) fn pace_blindly(
+        &self,
+        size: u32,
+        work: f64,
+        (elapsed, allowed): (Duration, Duration),
+    ) -> u32 {
+        let spent = self.last.map_or(0.0, |it| it.usage.cpu.as_secs_f64());
+        let wanted = millis(size_by_cpu_time(
+            spent,
+            work,
+            self.used,
+            (elapsed.as_secs_f64(), allowed.as_secs_f64()),
+        ));
+        if wanted > size.saturating_add(size / 10) {
+            wanted
+        } else {
+            size
+        }
     }
 
     /// Whether the owner should get a report: after `interval`, or sooner if there was traffic.

@@ -61,3 +61,21 @@ fn large_inputs_do_not_hide_the_faster_platform() {
         assert!(expected.contains(&speedup), "{speedup}");
     }
 }
+
+#[test]
+fn a_deadline_without_progress_is_met_with_twice_the_usual_work() {
+    let (mut world, nodes) = cluster(1, 0);
+    let mut sizing = Sizing::default();
+    (sizing.target, sizing.cpu) = (Some(PerformanceTarget::Finish(300_000)), range(100, 4_000));
+    for (done, work) in [(1, 100.0), (2, 220.0)] {
+        let spec = job_for(
+            &mut world,
+            "pack",
+            Workload::compute(Program::linear(4.0, work)),
+            sizing.clone(),
+        );
+        world.submit(nodes[0], spec).unwrap();
+        world.run_for(5 * MINUTE);
+        assert_eq!(world.load("pack").finished.len(), done);
+    }
+}
