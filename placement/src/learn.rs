@@ -33,6 +33,8 @@ mod matrix;
 mod model;
 mod pairs;
 mod prior;
+#[doc(hidden)]
+pub mod requests;
 mod search;
 mod twoway;
 

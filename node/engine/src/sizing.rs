@@ -42,9 +42,9 @@ pub(crate) fn report_interval(sizing: &Sizing) -> Duration {
 pub enum SizingInput {
     /// The usage of running tasks on this node.
     Usage(Vec<(TaskId, Epoch, TaskUsage)>),
-    /// The traffic from this node to placements of jobs with a target or `sleep_after`, each with its host. An ingress
-    /// lists every such placement that it knows, also without requests, because silence does not count as idleness. The
-    /// engine sends unchanged counts less often.
+    /// The traffic from this node to placements, each with its host. An ingress lists those of jobs with a target or
+    /// `sleep_after` also without requests, because silence does not count as idleness. The engine sends unchanged counts
+    /// less often.
     Traffic(Vec<(NodeId, Traffic)>),
 }
 

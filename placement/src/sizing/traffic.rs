@@ -35,6 +35,9 @@ pub struct RequestCounts {
     /// Requests among `done` that got a server error in time. More capacity is not expected to help them.
     #[serde(rename = "e", skip_serializing_if = "is_zero")]
     pub errors: u64,
+    /// Further requests, whose latency does not count: most of those through a service proxy.
+    #[serde(rename = "u", skip_serializing_if = "is_zero")]
+    pub untimed: u64,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.
@@ -53,6 +56,7 @@ impl RequestCounts {
                 done: self.done.checked_sub(before.done)?,
                 slow: self.slow.checked_sub(before.slow)?,
                 errors: self.errors.checked_sub(before.errors)?,
+                untimed: self.untimed.checked_sub(before.untimed)?,
                 connections: self.connections.checked_sub(before.connections)?,
                 ..self
             })
@@ -72,6 +76,7 @@ impl RequestCounts {
             done: self.done.saturating_add(other.done),
             slow: self.slow.saturating_add(other.slow),
             errors: self.errors.saturating_add(other.errors),
+            untimed: self.untimed.saturating_add(other.untimed),
             overdue: self.overdue.saturating_add(other.overdue),
             connections: self.connections.saturating_add(other.connections),
             open: self.open.saturating_add(other.open),

@@ -24,7 +24,7 @@ use crate::endpoint::{Endpoint, EndpointSet, ServiceQuery, Sleeper};
 use crate::limit::ConnectionLimit;
 use crate::local::{LocalEndpoints, Ready};
 use crate::members;
-use crate::meters::{Meters, PendingRequest, Purpose, RecentRequests};
+use crate::meters::{Meters, PendingRequest, Purpose, RecentRequests, Reporting};
 use crate::tunnel::{Impairment, Tunnel};
 use crate::wait::{Waker, Wakers};
 use crate::workers::Confirmed;
@@ -267,12 +267,18 @@ impl Directory {
 
     /// The next traffic report of this node.
     pub(crate) fn traffic(&self) -> Vec<(NodeId, Traffic)> {
-        let known = self.read(|all| {
-            let metered = located(all).filter(|(_, endpoint)| endpoint.metering.is_some());
-            metered.map(|(node, it)| (it.key(), node)).collect()
-        });
         let is_ingress = self.shared.is_ingress.load(Ordering::Relaxed);
-        self.meters().report(Instant::now(), &known, is_ingress)
+        let reporting = |host, endpoint: &Endpoint| Reporting {
+            host,
+            is_metered: endpoint.metering.is_some(),
+            lists_unused: is_ingress && endpoint.metering.is_some(),
+        };
+        let known = self.read(|all| {
+            located(all)
+                .map(|(node, it)| (it.key(), reporting(node, it)))
+                .collect()
+        });
+        self.meters().report(Instant::now(), &known)
     }
 
     /// The requests for a job that this node's ingress has forwarded in the last 30 to 60 seconds, if any.
@@ -352,7 +358,7 @@ impl Directory {
                 Location::OtherSite => OTHER_SITE_CONNECT_TIMEOUT,
             };
             let endpoint = &located.endpoint;
-            let host = endpoint.metering.as_ref().map(|_| located.node);
+            let host = (located.node, endpoint.metering.is_some());
             let counted = self.meters().open(endpoint.key(), host, purpose);
             let opened = match reuse((endpoint.task, endpoint.epoch, port)) {
                 Some(channel) => Ok(Ok(channel)),

@@ -40,7 +40,7 @@ pub struct Endpoint {
     /// node's.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub led: Vec<(u16, SocketAddr)>,
-    /// Set if its job has a target or `sleep_after`, whose traffic is reported.
+    /// Set if its job has a target or `sleep_after`, whose traffic is reported also while it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metering: Option<Metering>,
     /// Whether one connection may carry the requests of several clients. The PROXY protocol names a single one.

@@ -52,6 +52,7 @@ mod serve;
 mod splice;
 pub mod task_port;
 mod tunnel;
+mod turns;
 mod wait;
 mod workers;
 

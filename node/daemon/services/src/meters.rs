@@ -45,6 +45,16 @@ impl RecentRequests {
     }
 }
 
+/// How the traffic to a placement is reported.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reporting {
+    pub(crate) host: NodeId,
+    /// Whether its job has a target or `sleep_after`.
+    pub(crate) is_metered: bool,
+    /// Whether it is reported even if this node has never connected to it.
+    pub(crate) lists_unused: bool,
+}
+
 /// The counters of all placements. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Meters(Arc<Mutex<State>>);
@@ -57,8 +67,12 @@ struct State {
 
 #[derive(Debug, Default)]
 struct Meter {
-    /// The task's host, and the last time that the placement was known or in use. `None` if its job needs no reports.
+    /// The task's host, and the last time that the placement was known or in use.
     reported: Option<(NodeId, Instant)>,
+    /// Whether its job has a target or `sleep_after`. Other placements are reported only after new requests.
+    is_metered: bool,
+    /// The requests in the last report.
+    sent: u64,
     /// Open connections, including those of health checks.
     open: usize,
     counts: RequestCounts,
@@ -123,13 +137,16 @@ impl Meters {
         all.any(|((task, _), meter)| task.job == job && meter.counts.open > 0)
     }
 
-    /// Counts a connection as open until the returned guard is dropped. `host` is set if the job needs reports.
-    pub(crate) fn open(&self, key: Key, host: Option<NodeId>, purpose: Purpose) -> Counted {
+    /// Counts a connection as open until the returned guard is dropped.
+    pub(crate) fn open(
+        &self,
+        key: Key,
+        (host, is_metered): (NodeId, bool),
+        purpose: Purpose,
+    ) -> Counted {
         let mut state = self.lock();
         let meter = state.placements.entry(key).or_default();
-        if let Some(host) = host {
-            meter.reported = Some((host, Instant::now()));
-        }
+        (meter.reported, meter.is_metered) = (Some((host, Instant::now())), is_metered);
         meter.open += 1;
         meter.counts.open += u32::from(purpose != Purpose::HealthCheck);
         Counted {
@@ -139,28 +156,33 @@ impl Meters {
         }
     }
 
-    /// The traffic to the placements that need reports. `known` has those with an endpoint. With `lists_unused`, they
-    /// are included even if this node has never connected to them.
+    /// The traffic to the placements that need reports. `known` has those with an endpoint.
     pub(crate) fn report(
         &self,
         now: Instant,
-        known: &BTreeMap<Key, NodeId>,
-        lists_unused: bool,
+        known: &BTreeMap<Key, Reporting>,
     ) -> Vec<(NodeId, Traffic)> {
         let mut state = self.lock();
         let is_recent = |recent: &Recent| now < recent.began + 2 * RECENT_PERIOD;
         state.recent.retain(|_, recent| is_recent(recent));
-        for (key, host) in known.iter().filter(|_| lists_unused) {
-            state.placements.entry(*key).or_default().reported = Some((*host, now));
+        for (key, it) in known.iter().filter(|(_, it)| it.lists_unused) {
+            state.placements.entry(*key).or_default().reported = Some((it.host, now));
         }
         let mut report = Vec::new();
         state.placements.retain(|key, meter| {
             let Some((host, seen)) = &mut meter.reported else {
                 return true;
             };
+            if let Some(it) = known.get(key) {
+                meter.is_metered = it.is_metered;
+            }
+            let requests = meter.counts.arrived + meter.counts.done + meter.counts.untimed;
+            let has_requests = std::mem::replace(&mut meter.sent, requests) != requests;
             let is_current = meter.open > 0 || known.contains_key(key);
             // One more report follows the end of the last connection.
-            if is_current || now <= *seen + 2 * MEASUREMENT_INTERVAL {
+            if has_requests
+                || (meter.is_metered && (is_current || now <= *seen + 2 * MEASUREMENT_INTERVAL))
+            {
                 let overdue = meter.deadlines.range(..(now, 0)).count();
                 meter.counts.overdue = overdue.try_into().unwrap_or(u32::MAX);
                 let latencies = std::mem::take(&mut meter.latencies);
@@ -191,10 +213,15 @@ pub struct Counted {
 }
 
 impl Counted {
-    /// The placement, if its traffic is reported.
-    pub(crate) fn reported_key(&self) -> Option<Key> {
-        let state = self.meters.lock();
-        state.placements.get(&self.key)?.reported.map(|_| self.key)
+    pub(crate) const fn key(&self) -> Key {
+        self.key
+    }
+
+    /// Counts a request through a service proxy.
+    pub(crate) fn begin_turn(&self) {
+        if let Some(meter) = self.meters.lock().placements.get_mut(&self.key) {
+            meter.counts.untimed += 1;
+        }
     }
 
     /// Records that the task has accepted the connection. For a request, which began at `since`, returns its timer.
@@ -230,9 +257,6 @@ impl Drop for Counted {
         if let Some(meter) = state.placements.get_mut(&self.key) {
             meter.open -= 1;
             meter.counts.open -= u32::from(self.purpose != Purpose::HealthCheck);
-            if meter.open == 0 && meter.reported.is_none() {
-                state.placements.remove(&self.key);
-            }
         }
     }
 }
@@ -274,8 +298,7 @@ impl Drop for PendingRequest {
             });
         recent.advance(now);
         recent.current.record(now - self.since);
-        let meter = state.placements.get_mut(&self.key);
-        let Some(meter) = meter.filter(|meter| meter.reported.is_some()) else {
+        let Some(meter) = state.placements.get_mut(&self.key) else {
             return;
         };
         let is_late = self.deadline.is_some_and(|deadline| {
@@ -286,7 +309,9 @@ impl Drop for PendingRequest {
         let is_slow = is_late || self.has_failed;
         meter.counts.slow += u64::from(is_slow);
         meter.counts.errors += u64::from(self.is_error && !is_slow);
-        meter.latencies.record(now - self.since);
+        if meter.is_metered {
+            meter.latencies.record(now - self.since);
+        }
     }
 }
 
@@ -298,15 +323,26 @@ mod tests {
     const HOST: NodeId = NodeId([1; 32]);
     const HOUR: Duration = Duration::from_hours(1);
 
+    fn known(lists_unused: bool) -> BTreeMap<Key, Reporting> {
+        [(
+            endpoint(0).key(),
+            Reporting {
+                host: HOST,
+                is_metered: true,
+                lists_unused,
+            },
+        )]
+        .into()
+    }
+
     fn counts(meters: &Meters, now: Instant) -> RequestCounts {
-        let known = [(endpoint(0).key(), HOST)].into();
-        meters.report(now, &known, false)[0].1.counts
+        meters.report(now, &known(false))[0].1.counts
     }
 
     #[test]
     fn a_request_is_judged_by_its_response_head_and_open_until_its_end() {
         let (meters, now) = (Meters::default(), Instant::now());
-        let open = |purpose| meters.open(endpoint(0).key(), Some(HOST), purpose);
+        let open = |purpose| meters.open(endpoint(0).key(), (HOST, true), purpose);
         let connections = [(); 3].map(|()| open(Purpose::Request));
         let [fast, failed, late] = &connections;
         fast.accepted(now, Some(HOUR)).unwrap().finish(false);
@@ -322,10 +358,10 @@ mod tests {
     #[test]
     fn a_health_check_is_not_activity_and_a_proxied_connection_is() {
         let (meters, now, key) = (Meters::default(), Instant::now(), endpoint(0).key());
-        let check = meters.open(key, Some(HOST), Purpose::HealthCheck);
+        let check = meters.open(key, (HOST, true), Purpose::HealthCheck);
         assert!(check.accepted(now, None).is_none() && !meters.is_in_use(key.0.job));
         assert_eq!(counts(&meters, now), RequestCounts::default());
-        let proxied = meters.open(key, Some(HOST), Purpose::Proxy);
+        let proxied = meters.open(key, (HOST, true), Purpose::Proxy);
         assert!(proxied.accepted(now, None).is_none() && meters.is_in_use(key.0.job));
         let counts = counts(&meters, now);
         assert_eq!((counts.connections, counts.open, counts.arrived), (1, 1, 0));
@@ -334,21 +370,25 @@ mod tests {
     #[test]
     fn only_an_ingress_lists_unused_placements_and_only_while_they_exist() {
         let (meters, now) = (Meters::default(), Instant::now());
-        let known = [(endpoint(0).key(), HOST)].into();
-        assert!(meters.report(now, &known, false).is_empty());
-        assert_eq!(meters.report(now, &known, true).len(), 1);
-        assert!(meters.report(now + HOUR, &[].into(), true).is_empty());
+
+        assert!(meters.report(now, &known(false)).is_empty());
+        assert_eq!(meters.report(now, &known(true)).len(), 1);
+        assert!(meters.report(now + HOUR, &[].into()).is_empty());
         assert!(meters.lock().placements.is_empty());
     }
 
     #[test]
-    fn a_job_without_a_target_has_recent_requests_but_no_reports() {
+    fn a_job_without_a_target_is_reported_only_after_requests() {
         let (meters, now, key) = (Meters::default(), Instant::now(), endpoint(0).key());
         for _ in 0..90 {
-            drop(meters.open(key, None, Purpose::Request).accepted(now, None));
+            drop(
+                meters
+                    .open(key, (HOST, false), Purpose::Request)
+                    .accepted(now, None),
+            );
         }
-        assert!(meters.report(now, &[].into(), true).is_empty());
-        assert!(meters.lock().placements.is_empty());
+        assert_eq!(meters.report(now, &[].into())[0].1.counts.done, 90);
+        assert!(meters.report(now, &[].into()).is_empty());
         let rate = |after| meters.recent(key.0.job, now + Duration::from_secs(after));
         let rates = [10, 45, 61].map(|after| rate(after).map(|it| it.per_second));
         assert_eq!(rates, [Some(9.0), Some(2.0), None]);

@@ -10,14 +10,16 @@ use starling_peer::caller::Caller;
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
+use tokio_util::io::InspectReader;
 
-use crate::connection::{Channel, Connection, Key, Stream};
+use crate::connection::{Channel, Connection, Stream};
 use crate::directory::{BUFFER_SIZE, Directory};
 use crate::endpoint::ServiceQuery;
 use crate::handover::{Handover, Listener};
-use crate::meters::Purpose;
+use crate::meters::{Counted, Purpose};
 use crate::proxies::Subnet;
 use crate::splice::{self, Relayed};
+use crate::turns::{Sender, TurnCounter};
 use crate::wait::Wait;
 
 /// Maximum time that a connection waits for a ready task.
@@ -67,7 +69,7 @@ impl Proxy {
     }
 
     /// Forwards a connection to a task until both sides have closed it.
-    async fn forward(&self, mut caller: TcpStream, from: SocketAddr) {
+    async fn forward(&self, caller: TcpStream, from: SocketAddr) {
         let _ = caller.set_nodelay(true);
         // A container that is killed does not close its connections.
         let _ = sockopt::set_socket_keepalive(&caller, true);
@@ -76,10 +78,18 @@ impl Proxy {
         let (query, port) = (&self.query, self.port);
         match connect::<Stream>(&self.directory, query, port, ends.ok()).await {
             Ok(Connection { channel, counted }) => match channel {
-                Stream::Left(task) => {
-                    relay(&self.handover, caller, task, counted.reported_key()).await
-                }
-                Stream::Right(mut task) => {
+                Stream::Left(task) => relay(&self.handover, caller, task, Some(counted)).await,
+                Stream::Right(task) => {
+                    let turns = &TurnCounter::new(counted);
+                    let observer = |sender| {
+                        move |bytes: &[u8]| {
+                            if !bytes.is_empty() {
+                                turns.observe(sender);
+                            }
+                        }
+                    };
+                    let mut caller = InspectReader::new(caller, observer(Sender::Client));
+                    let mut task = InspectReader::new(task, observer(Sender::Server));
                     // The link to the other node does not survive a reload. After an error, both sides see the stream close.
                     let copy = copy_bidirectional_with_sizes(
                         &mut caller,
@@ -98,9 +108,19 @@ impl Proxy {
 }
 
 /// Relays between a client and a task of this node. At a reload, the next daemon continues, and counts the connection
-/// for the placement `key`.
-async fn relay(handover: &Handover, mut one: TcpStream, mut other: TcpStream, key: Option<Key>) {
-    let relayed = splice::both_ways(&mut one, &mut other, handover.reloading()).await;
+/// for the same placement.
+async fn relay(
+    handover: &Handover,
+    mut one: TcpStream,
+    mut other: TcpStream,
+    counted: Option<Counted>,
+) {
+    let (key, turns) = (
+        counted.as_ref().map(Counted::key),
+        counted.map(TurnCounter::new),
+    );
+    let observe = |sender| turns.iter().for_each(|it| it.observe(sender));
+    let relayed = splice::both_ways(&mut one, &mut other, handover.reloading(), observe).await;
     if matches!(relayed, Ok(Relayed::Paused))
         && let Err(error) = handover.keep_relayed(one, other, key)
     {
@@ -115,12 +135,12 @@ pub(crate) fn resume(handover: &Handover, directory: &Directory) {
         let count = |key| {
             directory
                 .meters()
-                .open(key, Some(directory.me()), Purpose::Proxy)
+                .open(key, (directory.me(), true), Purpose::Proxy)
         };
         let counted = key.map(count);
         handover.spawn(async move {
-            let _held = (permit, counted);
-            relay(&for_next, one, other, key).await;
+            let _permit = permit;
+            relay(&for_next, one, other, counted).await;
         });
     }
 }

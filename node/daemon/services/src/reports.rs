@@ -6,7 +6,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::directory::Directory;
 use crate::wait::Waker;
 
-/// Reports the traffic to jobs with a target or `sleep_after`. Never returns.
+/// Reports the traffic to tasks. Never returns.
 pub(crate) async fn report_traffic(directory: &Directory) {
     let mut ticks = interval(MEASUREMENT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -10,6 +10,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio_util::sync::CancellationToken;
 
 use crate::directory::BUFFER_SIZE;
+use crate::turns::Sender;
 
 /// Bytes in one direction after which a pipe is worth its two file descriptors.
 const SPLICE_THRESHOLD: usize = 1 << 20;
@@ -25,19 +26,21 @@ pub(crate) enum Relayed {
     Paused,
 }
 
-/// Relays in both directions until both sides have closed, one fails, or `pause` is cancelled.
+/// Relays in both directions until both sides have closed, one fails, or `pause` is cancelled. `one` is the client.
+/// `observe` is called before bytes are passed on.
 pub(crate) async fn both_ways(
     one: &mut TcpStream,
     other: &mut TcpStream,
     pause: &CancellationToken,
+    observe: impl Fn(Sender) + Sync,
 ) -> io::Result<Relayed> {
     let (from_one, to_one) = one.split();
     let (from_other, to_other) = other.split();
     // A token of its own, so that connections do not contend for the lock of the shared one.
     let pause = pause.child_token();
     let (there, back) = tokio::try_join!(
-        one_way(from_one, to_other, &pause),
-        one_way(from_other, to_one, &pause)
+        one_way(from_one, to_other, &pause, || observe(Sender::Client)),
+        one_way(from_other, to_one, &pause, || observe(Sender::Server))
     )?;
     Ok(there.max(back))
 }
@@ -46,6 +49,7 @@ async fn one_way(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     pause: &CancellationToken,
+    observe: impl Fn(),
 ) -> io::Result<Relayed> {
     let (mut buffer, mut total) = (Vec::with_capacity(BUFFER_SIZE), 0_usize);
     let relayed = loop {
@@ -54,7 +58,7 @@ async fn one_way(
             && let Ok(pipe) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)
         {
             drop(buffer);
-            break by_pipe(from.as_ref(), to.as_ref(), pipe, pause).await?;
+            break by_pipe(from.as_ref(), to.as_ref(), pipe, pause, observe).await?;
         }
         buffer.clear();
         let read = pause.run_until_cancelled(from.read_buf(&mut buffer)).await;
@@ -63,6 +67,7 @@ async fn one_way(
             Some(0) => break Relayed::Closed,
             Some(count) => total = total.saturating_add(count),
         }
+        observe();
         to.write_all(&buffer).await?;
     };
     if relayed == Relayed::Closed {
@@ -77,6 +82,7 @@ async fn by_pipe(
     to: &TcpStream,
     (out, into): (impl std::os::fd::AsFd, impl std::os::fd::AsFd),
     pause: &CancellationToken,
+    observe: impl Fn(),
 ) -> io::Result<Relayed> {
     // On failure the pipe keeps its smaller default size.
     let _ = fcntl_setpipe_size(&into, PIPE);
@@ -90,6 +96,7 @@ async fn by_pipe(
             Some(0) => return Ok(Relayed::Closed),
             Some(count) => count,
         };
+        observe();
         while left > 0 {
             let empty = || Ok(splice(&out, None, to, None, left, flags)?);
             left -= to.async_io(Interest::WRITABLE, empty).await?;
@@ -128,7 +135,8 @@ pub(crate) mod tests {
                     pause.cancel();
                 }
             };
-            let (relayed, ()) = tokio::join!(both_ways(&mut one, &mut other, &pause), interrupt);
+            let (relayed, ()) =
+                tokio::join!(both_ways(&mut one, &mut other, &pause, |_| {}), interrupt);
             if relayed.unwrap() == Relayed::Closed {
                 return;
             }

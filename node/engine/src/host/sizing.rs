@@ -119,6 +119,7 @@ impl Host {
                 meter.sizer = RightSizer::resume(&size);
             }
             meter.read(ctx.now, (usage, progress), size.cpu, slowdown);
+            self.learn_from_requests(task, ctx.now);
             let Some(spec) = self.sized_spec(task) else {
                 continue;
             };

@@ -5,7 +5,8 @@
 //!    to resize it.
 //! 3. Missing data is not zero load: a service neither loses tasks nor sleeps while a task or an ingress is silent.
 //! 4. An outdated request resizes nothing, a host knows the real size of its tasks, and no request is counted twice.
-//! 5. Under constant load the count settles. Jobs without sizing settings cause no sizing messages.
+//! 5. Under constant load the count settles. Jobs without sizing settings cause no sizing messages but the counts
+//!    of their requests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -204,6 +205,7 @@ impl World {
     pub(super) fn audit_sizing_frame(&mut self, from: u32, frame: &[u8]) {
         let problem = match sizing_message(frame) {
             None => return,
+            Some(SizingMessage::Traffic(all)) if all.iter().all(|it| it.counts.arrived > 0) => None,
             Some(message) if self.sizing.specified.is_empty() => Some(format!(
                 "sent {message:?}, although no job has sizing settings"
             )),

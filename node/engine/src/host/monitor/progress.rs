@@ -138,7 +138,7 @@ impl Work {
 }
 
 /// Whether a job's tasks wait for requests.
-pub(super) fn is_service(spec: &JobSpec) -> bool {
+pub(in crate::host) fn is_service(spec: &JobSpec) -> bool {
     spec.restart == Restart::Always || spec.is_published() || !spec.expose.is_empty()
 }
 
@@ -174,6 +174,14 @@ impl Allocation {
     ) -> Option<(f64, Conditions)> {
         // The conditions before a restart of the daemon are unknown.
         let start = self.start?;
+        // The run time of a service must not be mixed with the times of its requests.
+        if self
+            .usage
+            .as_ref()
+            .is_some_and(|it| it.cost_learned.is_some())
+        {
+            return None;
+        }
         let mut met = pressure.since(&start, self.cpu.total, now);
         met.input = self.usage.as_ref().and_then(|it| it.input(start.at, now));
         let needed = self.cpu.throttling.needed_since(Throttling::default())?;

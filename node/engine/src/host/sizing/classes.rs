@@ -1,21 +1,21 @@
-//! The measurements of sized tasks from which later jobs of their class get their first size.
+//! The measurements of tasks from which later jobs of their class get their first size and their speed.
 
 use std::time::Duration;
 
 use starling_placement::sizing::{ScaleUp, cores};
-use starling_wire::{JobSpec, Outcome, PerformanceTarget, TaskId};
+use starling_wire::{JobSpec, Outcome, PerformanceTarget, TaskId, Time};
 
 use super::meter::UsageMeter;
 use crate::context::Ctx;
 use crate::host::Host;
+use crate::host::monitor::progress::is_service;
 use crate::host::placements::Stage;
 use crate::sizing::estimate::{SizeColumn, SizeMeasurement, speed_on};
 
 /// A running task is learned from after the first of these times, and then at intervals that double up to the second.
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_INTERVAL: Duration = Duration::from_secs(1_800);
-/// The cost of fewer requests is too uncertain.
-const MIN_REQUESTS: u64 = 50;
+
 /// A task that ran out of memory is assumed to need this many times its peak.
 const KILLED_FACTOR: f64 = 1.5;
 
@@ -37,7 +37,6 @@ fn right_sizes(meter: &UsageMeter, spec: &JobSpec) -> Vec<(SizeColumn, f64)> {
 
 impl Host {
     /// Learns from a running task, if that is due.
-    #[allow(clippy::cast_precision_loss)]
     pub(super) fn learn_from_running(&mut self, task: TaskId, spec: &JobSpec) {
         let Some(held) = self.held.get_mut(&task) else {
             return;
@@ -51,16 +50,28 @@ impl Host {
             return;
         }
         meter.learned = Some(last);
-        let mut values = right_sizes(meter, spec);
-        let requests = last.counts.since(before.counts).done;
-        // A task that reports progress is timed by its own units.
-        if requests >= MIN_REQUESTS && last.progress == 0 {
-            values.push((
-                SizeColumn::RequestCost,
-                libm::log(last.since(&before).1 / requests as f64),
-            ));
-        }
+        let values = right_sizes(meter, spec);
         self.note_sizes(spec, values);
+    }
+
+    /// Learns the cost of a service's requests, at intervals that double.
+    pub(super) fn learn_from_requests(&mut self, task: TaskId, now: Time) -> Option<()> {
+        // Requests that bypass the proxies would count as the cost of the others.
+        let spec = self.jobs.spec(&task.job).filter(|it| {
+            is_service(it) && it.ports().is_empty() && it.direct_network().is_none()
+        })?;
+        let held = self.held.get_mut(&task)?;
+        let meter = held.usage.as_mut()?;
+        let is_due = meter
+            .cost_learned
+            .is_none_or(|at| now.since(at) >= at.since(held.since).min(MAX_INTERVAL));
+        // A task that reports progress is timed by its own units.
+        let cost = (is_due && meter.last?.progress == 0).then(|| meter.cost.take())??;
+        meter.cost_learned = Some(now);
+        self.sizer
+            .measured
+            .push((spec.class_name(), SizeColumn::RequestCost, libm::log(cost)));
+        Some(())
     }
 
     /// Learns from a task that has exited.

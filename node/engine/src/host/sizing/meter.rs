@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_placement::Resources;
+use starling_placement::learn::requests::RequestCost;
 use starling_placement::sizing::{
     DeadlineController, Latencies, QUIET, RequestCounts, RightSizer, cores, millis,
     size_by_cpu_time,
@@ -24,6 +25,8 @@ const MAX_PACING_PERIOD: Duration = Duration::from_secs(10);
 
 /// The seconds over which the use of a quiet task is averaged.
 const QUIET_MEMORY: f64 = 60.0;
+/// The first seconds of a task, whose CPU time belongs neither to requests nor to its idle use.
+const START_UP: f64 = 5.0;
 /// Below these bytes and this age, a task has read mostly its own program.
 const MIN_INPUT: (f64, Duration) = (128e3, Duration::from_millis(200));
 
@@ -69,6 +72,8 @@ pub(super) struct Inflow {
     /// The sum of counts that each node had before its last restart, and when the restart was noticed.
     restarts: BTreeMap<NodeId, (u64, Time)>,
     total: RequestCounts,
+    /// The requests since the last reading.
+    requests: u64,
     latencies: Latencies,
 }
 
@@ -82,6 +87,7 @@ impl Inflow {
             it.arrived
                 .saturating_add(it.done)
                 .saturating_add(it.connections)
+                .saturating_add(it.untimed)
         };
         let last = self.sources.get(&from);
         if last.is_some_and(|(last, at)| {
@@ -104,6 +110,10 @@ impl Inflow {
         let last = self.sources.insert(from, (traffic.counts, now));
         let (before, at) = last.unwrap_or(first);
         let mut new = traffic.counts.since(before);
+        self.requests = self
+            .requests
+            .saturating_add(new.done)
+            .saturating_add(new.untimed);
         if at + SOURCE_TIMEOUT <= now {
             // The traffic of a long silence would look like a burst. It only shows that the task was not idle.
             (new.arrived, new.done, new.slow) = (new.arrived.min(1), new.done.min(1), 0);
@@ -158,6 +168,11 @@ pub(in crate::host) struct UsageMeter {
     delay: f64,
     pub(super) sizer: RightSizer,
     pub(super) inflow: Inflow,
+    pub(super) cost: RequestCost,
+    /// When the cost of a request was last learned.
+    pub(in crate::host) cost_learned: Option<Time>,
+    /// The seconds for which the task has been measured.
+    age: f64,
     pacer: Pacer,
     /// The size that it should have, as far as its host chooses that.
     pub(super) wanted: Option<Resources>,
@@ -195,6 +210,17 @@ impl UsageMeter {
             }
             self.read_rate =
                 usage.read_bytes.saturating_sub(last.usage.read_bytes) as f64 / seconds;
+            let requests = std::mem::take(&mut self.inflow.requests);
+            self.age += seconds;
+            if self.age > START_UP {
+                // An open request computes before it is counted.
+                self.cost.observe(
+                    seconds,
+                    cpu,
+                    requests,
+                    reading.counts.arrived > last.counts.arrived || cpu > QUIET * seconds,
+                );
+            }
             reading.had = last.had + cpu.max(seconds * cores(size));
             self.used += (cpu / seconds - self.used) * (seconds / 2.0).min(1.0);
             self.mean_use += (cpu / seconds - self.mean_use) * (seconds / QUIET_MEMORY).min(1.0);

@@ -26,6 +26,7 @@ pub(super) struct Rates {
     pub(super) done: f64,
     pub(super) slow: f64,
     pub(super) errors: f64,
+    /// Connections through a service proxy, and untimed requests.
     pub(super) connections: f64,
     pub(super) progress: f64,
     pub(super) io_bytes: f64,
@@ -105,7 +106,7 @@ impl Meter {
                 done: rate(counts.done),
                 slow: rate(counts.slow),
                 errors: rate(counts.errors),
-                connections: rate(counts.connections),
+                connections: rate(counts.connections.saturating_add(counts.untimed)),
                 progress: rate(report.progress.saturating_sub(progress)) / 1e3,
                 io_bytes: rate(report.io_bytes.saturating_sub(io_bytes)),
             });

@@ -165,7 +165,7 @@ impl World {
                 let host = self.machines.at(host);
                 let sizing = host.placed(task, epoch).map(|runs| &runs.spec.sizing);
                 if instance.reached_by >> ingress & 1 == 1
-                    && sizing.is_some_and(|it| !it.is_default())
+                    && sizing.is_some_and(|it| !it.is_default() || counts.arrived > 0)
                 {
                     let counts = counts.since(
                         instance

@@ -79,3 +79,21 @@ fn a_deadline_without_progress_is_met_with_twice_the_usual_work() {
         assert_eq!(world.load("pack").finished.len(), done);
     }
 }
+
+#[test]
+fn an_ordinary_service_is_timed_by_its_requests_without_its_idle_use() {
+    let (mut world, node, names) = unequal();
+    for (name, rate) in names.iter().zip([1.0, 50.0]) {
+        let mut workload = Workload::requests(App::new(0.001, 0.0, 8, 0.5), rate);
+        workload.idle_cpu = 0.005;
+        let job = run_on(&mut world, "cache", workload, Some(name));
+        world.run_for(20 * MINUTE);
+        command(
+            &mut world,
+            job,
+            Command::Stop(starling_engine::Target::Job(job)),
+        );
+    }
+    let speedup = speedup(&world, node, "cache");
+    assert!((1.2..1.9).contains(&speedup), "{speedup}");
+}
