@@ -36,6 +36,8 @@ mod prior;
 #[doc(hidden)]
 pub mod requests;
 mod search;
+#[doc(hidden)]
+pub mod stalls;
 mod twoway;
 
 #[cfg(test)]

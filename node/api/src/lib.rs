@@ -85,7 +85,7 @@ pub use node::*;
 pub use partition::*;
 pub use performance::{
     DecisionView, EstimateView, NeedView, PerformanceView, RequestsView, SampleView, SizeView,
-    TargetKind, TargetState, TargetView, TaskUsageView,
+    StallView, TargetKind, TargetState, TargetView, TaskUsageView,
 };
 pub use policy::{
     JobPriority, OverlapPolicy, PartitionPolicy, PullPolicy, ReconcilePolicy, RestartPolicy,

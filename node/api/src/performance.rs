@@ -123,6 +123,19 @@ pub struct TaskUsageView {
     /// The ports that the node chose: `NODE_PORT` for a process, otherwise `NODE_PORT:TASK_PORT[/udp]`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<String>,
+    /// Whether it has the lowest CPU weight, because it would slow a service on its node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub yields: bool,
+}
+
+/// A class whose activity makes a service wait for a CPU, or such a service.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct StallView {
+    /// The name of the other class.
+    pub class: String,
+    /// The factor by which the service was slowed.
+    pub slowdown: f64,
 }
 
 /// The requests that all ingress nodes have sent to a job in about the last minute.
@@ -211,6 +224,12 @@ pub struct PerformanceView {
     pub history: Vec<SampleView>,
     /// The latest decisions, oldest first.
     pub decisions: Vec<DecisionView>,
+    /// The noisy neighbours of the job's class, worst first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slowed_by: Vec<StallView>,
+    /// The services for which the job's class is a noisy neighbour, worst first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slows: Vec<StallView>,
     /// The nodes that did not respond.
     pub silent: Vec<NodeRef>,
 }

@@ -135,6 +135,9 @@ fn column(name: &str) -> String {
     if let Some(platform) = name.strip_prefix("per-mb:") {
         return format!("per MB of input on {platform}");
     }
+    if let Some(victim) = name.strip_prefix("stalls:") {
+        return format!("slows {victim}");
+    }
     if let Some(resource) = name.strip_prefix("exerts:") {
         return format!("contention on {resource}");
     }

@@ -1,8 +1,10 @@
 //! Formats performance targets, usage and sizing decisions.
 
+use std::collections::BTreeSet;
+
 use starling_api::{
     EstimateView, JobDetail, JobRequest, JobSummary, NeedView, PerformanceView, SizeView,
-    TargetKind, TargetState, TargetView, TaskState, TaskUsageView,
+    StallView, TargetKind, TargetState, TargetView, TaskState, TaskUsageView,
 };
 pub(crate) use starling_deploy::sizing::{settings, sizing};
 
@@ -160,6 +162,32 @@ pub(crate) fn facts(page: &mut Page, job: &JobRequest, view: &PerformanceView, n
         page.fact("requests", &format!("{rate}/s, median {median}, p95 {p95}"));
     }
     usage_facts(page, job, &view.tasks, view.suggested);
+    noise_facts(page, view);
+}
+
+/// Adds a job's noisy neighbours, and the services that it slows.
+pub(crate) fn noise_facts(page: &mut Page, view: &PerformanceView) {
+    let list = |all: &[StallView]| {
+        all.iter()
+            .take(MAX_LISTED)
+            .map(|it| format!("{} ({:.1}x)", it.class, it.slowdown))
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    page.fact("slowed by", &list(&view.slowed_by))
+        .fact("slows", &list(&view.slows));
+    let nodes: BTreeSet<_> = view
+        .tasks
+        .iter()
+        .filter(|it| it.yields)
+        .map(|it| it.node.label())
+        .collect();
+    if !nodes.is_empty() {
+        page.fact(
+            "CPU weight",
+            &format!("lowered on {}", Vec::from_iter(nodes).join(", ")),
+        );
+    }
 }
 
 /// Adds a table of the running tasks with their sizes.

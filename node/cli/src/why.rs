@@ -9,7 +9,7 @@ use clap::Args;
 use serde::Serialize;
 use starling_api::{
     AllocationsView, CandidateView, Client, ClientError, JobDetail, OfferView, PerformanceView,
-    PredictedView, ScorePart, SlowdownView, TaskState, VerdictView, WhyView, codes,
+    PredictedView, ScorePart, SlowdownView, StallView, TaskState, VerdictView, WhyView, codes,
 };
 use starling_deploy::fits;
 
@@ -55,7 +55,12 @@ pub(crate) async fn why(args: WhyArgs) -> Result<ExitCode, CliError> {
             true => args.task.clone(),
             false => format!("{}.0", args.task),
         };
-        return show(&client.why_at(&task, at).await?, &[], args.json);
+        return show(
+            &client.why_at(&task, at).await?,
+            &[],
+            &PerformanceView::default(),
+            args.json,
+        );
     }
     let task = match resolve::job(&client, &args.task).await? {
         (job, Some(index)) => format!("{job}.{index}"),
@@ -70,7 +75,9 @@ pub(crate) async fn why(args: WhyArgs) -> Result<ExitCode, CliError> {
     let why = client.why(&task).await?;
     // An older daemon has no allocations.
     let allocations = allocations(&client, &why).await.unwrap_or_default();
-    show(&why, &allocations, args.json)
+    let (job, _) = why.task.split_once('.').unwrap_or_default();
+    let noise = client.job_performance(job).await.unwrap_or_default();
+    show(&why, &allocations, &noise, args.json)
 }
 
 async fn whole_job(client: &Client, job: &JobDetail, json: bool) -> Result<ExitCode, CliError> {
@@ -114,20 +121,35 @@ async fn allocations(client: &Client, why: &WhyView) -> Result<Vec<AllocationsVi
     Ok(allocations)
 }
 
-fn show(why: &WhyView, allocations: &[AllocationsView], json: bool) -> Result<ExitCode, CliError> {
+fn show(
+    why: &WhyView,
+    allocations: &[AllocationsView],
+    noise: &PerformanceView,
+    json: bool,
+) -> Result<ExitCode, CliError> {
     #[derive(Serialize)]
     struct Explanation<'a> {
         #[serde(flatten)]
         why: &'a WhyView,
         #[serde(skip_serializing_if = "<[_]>::is_empty")]
         allocations: &'a [AllocationsView],
+        #[serde(skip_serializing_if = "<[_]>::is_empty")]
+        slowed_by: &'a [StallView],
+        #[serde(skip_serializing_if = "<[_]>::is_empty")]
+        slows: &'a [StallView],
     }
     if json {
-        output::json(&Explanation { why, allocations })?;
+        output::json(&Explanation {
+            why,
+            allocations,
+            slowed_by: &noise.slowed_by,
+            slows: &noise.slows,
+        })?;
     } else {
         output::line(&why_page(
             why,
             allocations,
+            noise,
             units::now_ms(),
             Style::of_stdout(),
         ))?;
@@ -173,6 +195,7 @@ fn shortened(parts: &[impl Borrow<str>], separator: &str) -> String {
 pub(crate) fn why_page(
     why: &WhyView,
     allocations: &[AllocationsView],
+    noise: &PerformanceView,
     now_ms: u64,
     style: Style,
 ) -> String {
@@ -220,6 +243,7 @@ pub(crate) fn why_page(
         .fact("scouts", &offers.join("; "))
         .fact("expected", &expected.map(time).unwrap_or_default())
         .fact("ran", &ran(why.ran_ms, why.unit_seconds, expected));
+    performance::noise_facts(&mut page, noise);
     if !why.candidates.is_empty() {
         page.block(&candidates(why, style));
     }

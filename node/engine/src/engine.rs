@@ -225,7 +225,13 @@ impl Engine {
                 host.reclaim(&mut ctx);
                 self.load_changed(now, fx);
             }
-            Input::CpuTimes(times) => self.host.on_cpu_times(times),
+            Input::CpuTimes(times) => {
+                let was_touched = self.touched;
+                let (_, host, mut ctx) = self.split(now, fx);
+                host.on_cpu_times(times);
+                host.check_noise(&mut ctx);
+                self.touched = was_touched;
+            }
             Input::Task(event) => {
                 let started = match &event {
                     TaskEvent::Started { task, .. } => Some(*task),

@@ -90,7 +90,8 @@ pub struct Resize {
     pub epoch: Epoch,
     /// The new reservation.
     pub size: Resources,
-    /// The CPU weight in millicores. It exceeds the reservation while a task with a `p95` target is quiet.
+    /// The CPU weight in millicores. It exceeds the reservation while a task with a `p95` target is quiet. It is 0 while
+    /// a task yields to a service that it would stall.
     pub weight: u32,
     /// The hard CPU limit in millicores. `None` is unlimited.
     pub cpu_limit: Option<u32>,

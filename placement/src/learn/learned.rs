@@ -26,6 +26,8 @@ const MAX_COUNT: f64 = 64.0;
 /// The harm of a certain failure, in multiples of a task's best speed. It is multiplied by the square of the risk, so
 /// that a slight suspicion does not keep a pair from being tried.
 const FAILURE_HARM: f64 = 4.0;
+/// A noisy class is tried again when its observations have faded to this count, after three weeks or more.
+const MIN_STALL_COUNT: f64 = 0.125;
 
 /// A quantity that is measured for each class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,6 +135,8 @@ pub struct Learned {
     common: Common,
     contention_model: ContentionModel,
     pairs: PairModel,
+    /// The factor by which a noisy class slows a service through its wait for a CPU, by those two classes.
+    stalls: BTreeMap<(ClassId, ClassId), f64>,
     used: u64,
     /// Number of cell changes since the last snapshot. `cells_at_refit` is the number of cells in that snapshot.
     changed: usize,
@@ -167,6 +171,32 @@ impl Learned {
             }
         }
         self.count_change();
+    }
+
+    /// Replaces the logarithm of the slowdown that a noisy class causes in a service.
+    #[doc(hidden)]
+    pub fn learn_stall(&mut self, noisy: ClassId, victim: ClassId, known: Option<CellEstimate>) {
+        self.stalls.remove(&(noisy, victim));
+        if let Some(known) = known.filter(|it| {
+            it.mean > 0.0 && it.count >= MIN_STALL_COUNT && self.stalls.len() < MAX_CLASSES
+        }) {
+            self.stalls.insert((noisy, victim), libm::exp(known.mean));
+        }
+    }
+
+    /// The services that a class stalls, each with its slowdown.
+    #[doc(hidden)]
+    pub fn victims(&self, noisy: ClassId) -> impl Iterator<Item = (ClassId, f64)> {
+        let all = self
+            .stalls
+            .range((noisy, ClassId(0))..=(noisy, ClassId(u16::MAX)));
+        all.map(|((_, victim), slowdown)| (*victim, *slowdown))
+    }
+
+    /// The services that any class stalls, possibly repeated.
+    #[doc(hidden)]
+    pub fn all_victims(&self) -> impl Iterator<Item = ClassId> {
+        self.stalls.keys().map(|(_, victim)| *victim)
     }
 
     fn count_change(&mut self) {
@@ -432,6 +462,10 @@ impl Classes for Learned {
                 * (there.retained_performance(other) - with.retained_performance(other)).max(0.0);
             let risk = self.failure_risk(class, other, platform);
             harm += FAILURE_HARM * risk * risk;
+            harm += self
+                .stalls
+                .get(&(class, other))
+                .map_or(0.0, |slowdown| 1.0 - 1.0 / slowdown);
         }
         let is_paired = self.class_fit(class).is_some_and(ClassFit::has_neighbours);
         Some(Contention {

@@ -31,6 +31,8 @@ pub struct Workload {
     pub io_rate: u64,
     /// The bytes that a task of [`Kind::Compute`] reads per second of work.
     pub input_rate: f64,
+    /// Whether the services on a machine wait for half of their time beside these tasks, unless those yield.
+    pub is_noisy: bool,
     /// The working set of each task, in bytes.
     pub memory: u64,
     /// Whether a task may also use the unreserved CPU of its machine. Otherwise it gets exactly its reservation.
@@ -68,6 +70,7 @@ impl Workload {
             idle_cpu: 0.0,
             io_rate: 0,
             input_rate: 0.0,
+            is_noisy: false,
             memory: 50 << 20,
             can_burst: false,
             seed: None,

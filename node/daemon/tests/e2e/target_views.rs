@@ -109,7 +109,8 @@ const sample = (measured, at) => ({ at_ms: 1e12 + at * 1000, measured, per_secon
   reserved_cpu_millis: 500 * (at + 1), used_cpu_millis: 300 });
 const view = { minutes_met: 0, minutes_measured: 0, tasks: [], history: [100, 200, undefined, 9000, 0].map(sample),
   target: { state: "not-met", kind: "p95", value: 200, measured: 250, reason: "at the cpu limit" },
-  decisions: [{ at_ms: 1e12 + 1000, message: "<img src=x> grew" }] };
+  slowed_by: [{ class: "<b>backup", slowdown: 2.04 }],
+        decisions: [{ at_ms: 1e12 + 1000, message: "<img src=x> grew" }] };
 const real = window.fetch;
 window.fetch = async (path, options) =>
   path.endsWith("/performance") ? new Response(JSON.stringify(view)) : real(path, options);
@@ -135,6 +136,7 @@ async fn the_chart_shows_the_target_the_size_and_each_decision() {
         "p95 250 ms of 200 ms, not met: at the cpu limit",
         "0.1 cores to 2 cores, automatic memory",
         "<img src=x> grew",
+        "<b>backup (2.0×)",
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }

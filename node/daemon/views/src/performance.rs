@@ -1,12 +1,12 @@
 //! API views of performance targets and of the usage of tasks.
 
 use starling_api::{
-    DecisionView, EstimateView, NeedView, PerformanceView, SampleView, SizeView, TargetKind,
-    TargetState, TargetView, TaskUsageView,
+    DecisionView, EstimateView, NeedView, PerformanceView, SampleView, SizeView, StallView,
+    TargetKind, TargetState, TargetView, TaskUsageView,
 };
 use starling_engine::sizing::{self, TargetStatus};
 use starling_engine::{Engine, Job, JobState};
-use starling_placement::Resources;
+use starling_placement::{ClassId, Resources};
 use starling_wire::{JobId, JobSpec, PerformanceTarget, Port, TaskId};
 
 use super::views::{millis, node_ref};
@@ -105,6 +105,11 @@ pub fn of_owner(engine: &Engine, job: &Job, dates: Dates) -> PerformanceView {
     let mut view = PerformanceView::default();
     (view.job, view.target) = (job.id.to_string(), target(engine, job, dates));
     (view.minutes_met, view.minutes_measured) = minutes;
+    let own = ClassId::of(&job.spec.class_name());
+    (view.slowed_by, view.slows) = (
+        stalls(engine, |other| (other, own)),
+        stalls(engine, |other| (own, other)),
+    );
     view.need = need.map(|need| {
         let mut view = NeedView::default();
         (view.cores, view.margin) = (rounded(need.cores), rounded(need.margin));
@@ -125,6 +130,20 @@ pub fn of_owner(engine: &Engine, job: &Job, dates: Dates) -> PerformanceView {
         view.decisions.push(decision);
     }
     view
+}
+
+/// The classes for which `pair` gives a noisy class and a service that it stalls, worst first.
+fn stalls(engine: &Engine, pair: impl Fn(ClassId) -> (ClassId, ClassId)) -> Vec<StallView> {
+    let found = engine.gossip().observations().classes().filter_map(|name| {
+        let (noisy, victim) = pair(ClassId::of(name));
+        let (_, slowdown) = engine.learned().victims(noisy).find(|it| it.0 == victim)?;
+        let mut view = StallView::default();
+        (view.class, view.slowdown) = (name.to_owned(), rounded(slowdown));
+        Some(view)
+    });
+    let mut found: Vec<_> = found.collect();
+    found.sort_by(|a, b| b.slowdown.total_cmp(&a.slowdown));
+    found
 }
 
 fn size(resources: Resources) -> SizeView {
@@ -151,6 +170,7 @@ pub fn usage(
         (view.index, view.node) = (held.task.index, node_ref(engine, &engine.gossip().me()));
         (view.reserved, view.suggested) = (size(measured.reserved), measured.suggested.map(size));
         (view.used.cpu_millis, view.used.memory) = (measured.cpu, measured.memory);
+        view.yields = engine.yields(held.task);
         view.ports = Vec::from_iter(ports((held.task, held.epoch)).into_iter().map(port));
         view
     });

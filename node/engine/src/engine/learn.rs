@@ -6,8 +6,8 @@ mod input;
 use std::collections::BTreeSet;
 
 use starling_placement::learn::{Colocation, Pair, PlatformId};
-use starling_placement::{CellEstimate, ClassId, Classes as _, Column, Excess, Learned, RESOURCES};
-use starling_wire::observation::{PER_MB_PREFIX, column_name, column_of};
+use starling_placement::{ClassId, Classes as _, Column, Excess, Learned, RESOURCES};
+use starling_wire::observation::{PER_MB_PREFIX, STALLS_PREFIX, column_name, column_of};
 use starling_wire::pairs::{PAIRS, PairColumn};
 use starling_wire::{Time, labels};
 
@@ -66,6 +66,12 @@ impl Engine {
                 }
                 Measured::Failed(suspects) => self.learn_failure(class, &suspects, now),
                 Measured::Ran(..) => {}
+                Measured::Stalled(victim, slowdown) => self.gossip.measured(
+                    now,
+                    class,
+                    &format!("{STALLS_PREFIX}{victim}"),
+                    libm::log(slowdown),
+                ),
                 Measured::Exerted(excess) => {
                     let all: Vec<_> = excess.into_iter().enumerate().collect();
                     self.learn_exerted(class, &all, now);
@@ -97,14 +103,16 @@ impl Engine {
             {
                 timed.insert(class.clone());
             }
+            if let Some(victim) = column.strip_prefix(STALLS_PREFIX) {
+                let known = self.cell(&class, &column).map(|it| it.0);
+                self.knowledge
+                    .learned
+                    .learn_stall(ClassId::of(&class), ClassId::of(victim), known);
+            }
             let Some(at) = column_of(&column) else {
                 continue;
             };
-            let summary = self.gossip.observations().summary(&class, &column, date);
-            let known = summary.map(|summary| CellEstimate {
-                mean: summary.mean,
-                count: summary.count,
-            });
+            let known = self.cell(&class, &column).map(|it| it.0);
             self.knowledge.learned.learn(ClassId::of(&class), at, known);
         }
         for class in timed {

@@ -19,6 +19,12 @@ impl Engine {
         self.host.task_size(task)
     }
 
+    /// Whether a task on this node has the lowest CPU weight, because it would stall a service.
+    #[doc(hidden)]
+    pub fn yields(&self, task: TaskId) -> bool {
+        self.host.yields(task)
+    }
+
     /// The size and duration of a job's tasks, if its class is known.
     pub fn estimate_size(&self, spec: &JobSpec) -> Option<SizeEstimate> {
         estimate(spec, &self.gossip, &self.knowledge)

@@ -2,6 +2,7 @@
 
 mod company;
 pub(super) mod cpu;
+mod noise;
 mod overdue;
 pub(super) mod pressure;
 pub(super) mod progress;
@@ -36,6 +37,7 @@ pub(super) struct Monitor {
     used_by_tasks: Option<u32>,
     slowdown: SlowdownLimits,
     checks: Checks,
+    pub(super) noise: noise::Noise,
     /// Measurements that the engine has not collected yet.
     measured: Vec<Measurement>,
 }

@@ -224,7 +224,7 @@ impl Host {
         else {
             return false;
         };
-        let (epoch, before) = (held.epoch, held.demand().resources);
+        let before = held.demand().resources;
         let mut size = smaller(&wanted, &before.plus(&spare));
         if size.memory < wanted.memory && size.memory - before.memory < before.memory / 20 {
             // Available memory fluctuates, and each change is saved.
@@ -234,8 +234,36 @@ impl Host {
             true => self.sizer.starved.remove(&task),
             false => self.sizer.starved.insert(task),
         };
+        self.apply_size(task, size, spec, ctx);
+        if size == before {
+            return false;
+        }
+        self.held.resize(task, size);
+        self.save_start(task, ctx);
+        if !before.fits(&size) {
+            self.scheduler.capacity_freed();
+        }
+        self.reclaim(ctx);
+        true
+    }
+
+    /// Gives the executor a task's size, weight and limits, unless it has them.
+    pub(super) fn apply_size(
+        &mut self,
+        task: TaskId,
+        size: Resources,
+        spec: &JobSpec,
+        ctx: &mut Ctx<'_>,
+    ) {
+        let yields = self.yields(task);
+        let Some(held) = self.held.get_mut(&task) else {
+            return;
+        };
+        let epoch = held.epoch;
         let meter = held.usage.get_or_insert_default();
         let weight = match (spec.sizing.target, spec.sizing.cpu) {
+            _ if yields => 0,
+            _ if spec.sizing.is_default() => spec.main_need().cpu,
             (Some(PerformanceTarget::P95(_)), Some(range)) if !meter.is_busy => {
                 size.cpu.max(range.limit(QUIET_WEIGHT))
             }
@@ -257,16 +285,6 @@ impl Host {
                 memory_limit,
             }));
         }
-        if size == before {
-            return false;
-        }
-        self.held.resize(task, size);
-        self.save_start(task, ctx);
-        if !before.fits(&size) {
-            self.scheduler.capacity_freed();
-        }
-        self.reclaim(ctx);
-        true
     }
 
     /// Brings the executor back to the saved sizes after a restart. A crash may have lost a reduction whose capacity another

@@ -80,7 +80,9 @@ fn body(limits: TaskLimits, present: &HostConfig, can: Capabilities) -> Containe
     let shares = create::shares(Some(limits.cpu_request), is_best_effort, can);
     body.cpu_shares = shares.filter(|_| shares != present.cpu_shares);
     let quota = limits.cpu_limit.map(|millis| create::quota(millis, can));
-    if can.limit_cpu && quota != present.cpu_quota.filter(|quota| *quota > 0) {
+    // Such a limit is fixed, and excludes a quota.
+    let is_fixed = present.nano_cpus.is_some_and(|it| it > 0);
+    if can.limit_cpu && !is_fixed && quota != present.cpu_quota.filter(|quota| *quota > 0) {
         body.cpu_quota = quota.or(Some(UNLIMITED));
         body.cpu_period = Some(create::CPU_PERIOD);
     }

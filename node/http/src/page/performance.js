@@ -45,12 +45,16 @@ function size(sizes) {
 /** The facts about a job's target and size. Its usage is in the task list. */
 function figures(view) {
   const { target, need, requests, tasks } = view;
+  const classes = (all) => all?.slice(0, LISTED).map((it) => `${it.class} (${it.slowdown.toFixed(1)}×)`).join(", ");
   return [
     ["Target", targetState(target)],
     ["Remedy", target?.remedy],
     ["Met", view.minutes_measured && `in ${view.minutes_met} of ${count(view.minutes_measured, "measured minute")}`],
     ["Need", need && `${number(need.cores)} cores = ${number(need.per_second)}/s × ${latency(need.cost_ms)} + margin ${number(need.margin)}`],
     ["Requests", requests && `${number(requests.per_second)}/s, median ${latency(requests.p50_ms)}, p95 ${latency(requests.p95_ms)}`],
+    ["Slowed by", classes(view.slowed_by)],
+    ["Slows", classes(view.slows)],
+    ["CPU weight lowered on", [...new Set(tasks.filter((task) => task.yields).map((task) => task.node.name))].join(", ")],
     ["Reserved now", view.decisions.length && tasks.length && `${size(tasks.map((task) => task.reserved))} by ${count(tasks.length, "task")}`],
     ["Suggested reservation", !target?.kind && view.suggested && `${size([view.suggested])} per task`],
   ].filter(([, value]) => value);

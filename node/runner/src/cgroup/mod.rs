@@ -175,6 +175,9 @@ impl Limiter {
         if let Some(millis) = limits.weight {
             let done = self.cpu.clone().and_then(|controller| {
                 group.add(&controller, |dir| controller.weigh_cpu(dir, millis))?;
+                if millis == 0 {
+                    make_idle(&controller.base().join(name));
+                }
                 group.cpu = Some(controller);
                 Ok(())
             });
@@ -396,7 +399,12 @@ impl TaskGroup {
             if result.is_ok() {
                 self.cpu_limit = limits.cpu_limit;
             }
+            // An idle group accepts no weight.
+            let _ = fs::write(dir.join("cpu.idle"), "0");
             let weighed = cpu.weigh_cpu(&dir, limits.cpu_request);
+            if limits.cpu_request == 0 {
+                make_idle(&dir);
+            }
             result = result.and(weighed);
         }
         if let Some((memory, present)) = &self.memory {

@@ -47,6 +47,8 @@ pub(super) struct Host {
     leftover: f64,
     /// Whether the driver reports no usage and no traffic.
     pub(super) is_silent: bool,
+    /// Whether a noisy task has its weight.
+    is_noisy: bool,
 }
 
 /// A workload and its tasks.
@@ -75,7 +77,7 @@ pub(super) struct Instance {
     reserved: f64,
     cores: f64,
     /// Its CPU weight in millicores, once it has been resized.
-    weight: u32,
+    weight: Option<u32>,
     /// The speed of a core, and the factor in it that belongs to this placement.
     speed: f64,
     luck: f64,
@@ -106,7 +108,7 @@ impl Instance {
             key,
             reserved: 0.0,
             cores: 0.0,
-            weight: 0,
+            weight: None,
             speed: 0.0,
             luck: 1.0,
             reached_by: 0,
@@ -237,6 +239,7 @@ impl World {
             speed: 1.0,
             leftover: 1.0,
             is_silent: false,
+            is_noisy: false,
         };
         self.loads.hosts = vec![host; self.machines.len()];
         let ingresses = (0..)
@@ -384,7 +387,7 @@ impl World {
             if let Some(instance) =
                 instances.find(|it| it.placement == (at, resize.task, resize.epoch))
             {
-                instance.weight = resize.weight;
+                instance.weight = Some(resize.weight);
             }
             self.run_load(index);
         }
@@ -434,7 +437,12 @@ impl World {
             .rate(runs.class, machine.platform, others.map(|(_, it)| it.class));
         instance.speed = speed * host.speed * instance.luck;
         instance.reserved = f64::from(runs.size.cpu) / 1e3;
-        instance.cores = machine.cores_of(runs, instance.weight, load.workload.can_burst, host);
+        instance.cores = machine.cores_of(
+            runs,
+            instance.weight.unwrap_or(0),
+            load.workload.can_burst,
+            host,
+        );
         instance.reached_by = 0;
         match &load.workload.kind {
             Kind::Compute(_) if runs.is_stopping() => instance.cores = 0.0,
@@ -456,6 +464,9 @@ impl World {
             }
             Kind::Compute(_) => {}
             Kind::Requests(_) => {
+                if host.is_noisy {
+                    instance.cores /= 2.0;
+                }
                 let is_ready = instance.ready <= self.now && !runs.is_stopping();
                 let withdrawer = self.loads.withdrawn.get(&(task, epoch));
                 let mut avoided_by = 0;

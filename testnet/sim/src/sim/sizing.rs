@@ -14,7 +14,7 @@ use std::time::Duration;
 use starling_engine::declared::Change;
 use starling_engine::sizing::{MEASUREMENT_INTERVAL, Resize, SizingCommand};
 use starling_engine::{Command, Event, EventKind, Input, Job, JobState};
-use starling_placement::Resources;
+use starling_placement::{Priority, Resources};
 use starling_wire::jobs::JobMessage;
 use starling_wire::sizing::{Bounds, SizingMessage, UsageReport};
 use starling_wire::{JobId, JobSpec, Message, Sizing, TaskId, Time, decode_frame};
@@ -305,7 +305,12 @@ impl World {
             .specified(spec)
             .any(|it| it.memory.map_or(spec.memory_limit, |range| range.max) == memory_limit);
         let problem = if spec.sizing.is_default() {
-            Some("it has no sizing settings".to_owned())
+            // Only the weight of a noisy batch task may change.
+            let is_kept = (size, cpu_limit, memory_limit)
+                == (runs.size, spec.cpu_limit, spec.memory_limit)
+                && [0, size.cpu].contains(&resize.weight);
+            (!is_kept || spec.priority() != Priority::Batch)
+                .then(|| "it has no sizing settings".to_owned())
         } else if !is_cpu_limit || !is_memory_limit {
             Some(format!(
                 "no user specified the limits {cpu_limit:?} and {memory_limit:?}"

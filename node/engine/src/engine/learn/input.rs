@@ -15,7 +15,7 @@ pub(super) fn log_input(met: &Conditions) -> Option<f64> {
 }
 
 impl Engine {
-    fn cell(&self, class: &str, column: &str) -> Option<Spread> {
+    pub(super) fn cell(&self, class: &str, column: &str) -> Option<Spread> {
         let it = self
             .gossip
             .observations()

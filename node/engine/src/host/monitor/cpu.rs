@@ -136,6 +136,8 @@ impl Throttling {
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::host) struct CpuMeter {
     pub(super) total: CpuTime,
+    /// The difference between the last two readings, until it is evaluated.
+    pub(super) step: CpuTime,
     /// Recent measurements, smoothed in the same way as load.
     pub(in crate::host) recent: Option<CpuShare>,
     /// The reading at the end of the last span, and the number of spans.
@@ -158,6 +160,7 @@ impl CpuMeter {
     /// Adds a reading. Returns the mean number of runnable threads if a span is complete.
     pub(super) fn take(&mut self, total: CpuTime) -> Option<f64> {
         let step = total.since(self.total);
+        self.step = step;
         (self.total, self.throttling.over) = (total, total.over);
         if let Some(now) = step.share() {
             #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]

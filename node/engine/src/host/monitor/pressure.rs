@@ -47,6 +47,8 @@ pub(crate) enum Measured {
     Exerted(Excess),
     /// A task ran out of memory just after it met tasks of these classes, or just after it started alone.
     Failed(Vec<ClassId>),
+    /// The task made a service of this class wait for a CPU, which slowed it by this factor.
+    Stalled(String, f64),
     /// A task's own resource use, which is independent of other tasks.
     Used {
         /// Mean number of runnable threads.

@@ -285,7 +285,7 @@ impl Host {
 }
 
 /// The learned profiles, if the placement policy uses them.
-fn learned_profiles<'a>(ctx: &Ctx<'a>) -> Option<&'a Learned> {
+pub(super) fn learned_profiles<'a>(ctx: &Ctx<'a>) -> Option<&'a Learned> {
     let policy = &ctx.config.policy;
     ctx.knowledge
         .own()

@@ -199,7 +199,8 @@ impl Host {
         }
     }
 
-    /// Up to four of the classes that run, the most frequent first, each as often as it runs.
+    /// Up to four of the classes that run, the most frequent first, each as often as it runs. Services with a noisy
+    /// neighbour come before all others, so that placement sees them.
     pub(super) fn mix(&self) -> Mix {
         let mut classes: Vec<(u32, ClassId)> = self
             .held
@@ -211,7 +212,12 @@ impl Host {
         let each = classes
             .into_iter()
             .flat_map(|(count, class)| std::iter::repeat_n(class, count as usize));
-        Mix::of(each)
+        let victims = &self.monitor.noise.victims;
+        let first = victims
+            .iter()
+            .copied()
+            .filter(|it| self.held.classes().contains_key(it));
+        Mix::of(first.chain(each.filter(|it| !victims.contains(it))))
     }
 
     /// The load to publish by gossip. Measured values are updated only after a significant change, so that an idle node

@@ -78,6 +78,19 @@ impl World {
             let leaving = machine.engine.iter().flat_map(|it| it.leaving());
             self.loads.withdrawn.extend(leaving.map(|it| (it, at)));
         }
+        self.loads
+            .hosts
+            .iter_mut()
+            .for_each(|it| it.is_noisy = false);
+        for instance in self
+            .loads
+            .list
+            .iter()
+            .filter(|it| it.workload.is_noisy)
+            .flat_map(|it| &it.instances)
+        {
+            self.loads.hosts[instance.placement.0 as usize].is_noisy |= instance.weight != Some(0);
+        }
         let mut readings: BTreeMap<u32, Readings> = BTreeMap::new();
         for index in 0..self.loads.list.len() {
             self.run_load(index);
@@ -91,6 +104,11 @@ impl World {
                     .filter(|it| it.began < self.now)
                 {
                     let over = self.now.since(runs.began);
+                    if self.loads.hosts[at as usize].is_noisy
+                        && matches!(load.workload.kind, Kind::Requests(_))
+                    {
+                        instance.lost += (instance.cpu - instance.measured_cpu).clamp(0.0, 0.5);
+                    }
                     readings
                         .entry(at)
                         .or_default()

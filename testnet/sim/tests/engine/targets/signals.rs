@@ -97,3 +97,38 @@ fn an_ordinary_service_is_timed_by_its_requests_without_its_idle_use() {
     let speedup = speedup(&world, node, "cache");
     assert!((1.2..1.9).contains(&speedup), "{speedup}");
 }
+
+#[test]
+fn a_noisy_backup_is_found_yields_and_runs_elsewhere() {
+    let (mut world, nodes) = cluster(2, 1);
+    let [here, there] = [0, 1].map(|at| world.machines[&nodes[at]].fixed.name.clone());
+    let endless = |cores| Workload::compute(Program::linear(cores, 1e9));
+    run_on(&mut world, "web", Workload::requests(APP, 3.0), Some(&here));
+    run_on(&mut world, "steady", endless(0.5), Some(&here));
+    // By load alone, the first node is the better one.
+    for name in ["a", "b", "c"] {
+        run_on(&mut world, name, endless(0.9), Some(&there));
+    }
+    world.run_for(MINUTE);
+    let mut backup = Workload::compute(Program::linear(1.0, 120.0));
+    backup.is_noisy = true;
+    let mut back_up = |machine| {
+        run_on(&mut world, "backup", backup.clone(), machine);
+        world.run_for(5 * SECOND);
+        let (task, node, _) = world.load("backup").sizes[0];
+        let yields = world.engine(node).unwrap().yields(task);
+        world.run_for(3 * MINUTE);
+        (node, yields)
+    };
+    assert_eq!(
+        [None, None, Some(&*here)].map(&mut back_up),
+        [(nodes[0], false), (nodes[1], false), (nodes[0], true)]
+    );
+    let learned = world.engine(nodes[1]).unwrap().learned();
+    assert_eq!(
+        ["backup", "steady"].map(|it| learned.victims(ClassId::of(it)).count()),
+        [1, 0]
+    );
+    let last = world.load("web").minutes.iter().rev().take(3);
+    assert!(last.map(|it| it.slow).sum::<u64>() < 20);
+}
