@@ -11,6 +11,8 @@ pub(crate) struct Knowledge {
     pub(crate) learned: Learned,
     /// The hour in which the ages of cells were last counted, since 1970.
     pub(crate) aged: u64,
+    /// When the calibration of this machine is next published.
+    pub(crate) calibration_due: starling_wire::Time,
 }
 
 impl Knowledge {

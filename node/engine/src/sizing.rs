@@ -46,6 +46,8 @@ pub enum SizingInput {
     /// `sleep_after` also without requests, because silence does not count as idleness. The engine sends unchanged counts
     /// less often.
     Traffic(Vec<(NodeId, Traffic)>),
+    /// The time that this machine needs for a computation that is the same on all nodes. It may be repeated.
+    Calibration(Duration),
 }
 
 /// One reading of a task's usage.

@@ -125,6 +125,13 @@ impl Idle {
         Self { work, seconds }
     }
 
+    /// The CPU time of a million steps of arithmetic.
+    #[doc(hidden)]
+    #[allow(clippy::cast_precision_loss)]
+    pub fn arithmetic_time(&self) -> Duration {
+        Duration::try_from_secs_f64(1e6 * self.seconds[0] / self.work[0] as f64).unwrap_or_default()
+    }
+
     /// Whether the values are in a plausible range.
     pub(crate) fn is_usable(&self) -> bool {
         let some = |work: &u64| (1..=1 << 40).contains(work);

@@ -1,7 +1,7 @@
 //! The canary's latest pressure reading, for the sensors and the metrics.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use starling_placement::Pressure;
@@ -15,6 +15,8 @@ pub struct SharedPressure {
     /// CPU time of all bursts, in microseconds.
     cost: AtomicU64,
     bursts: AtomicU64,
+    /// The time that the idle machine needs for a fixed computation.
+    pub calibration: OnceLock<Duration>,
 }
 
 impl SharedPressure {

@@ -107,6 +107,12 @@ fn read(
     if usage.len() > 0 {
         inputs.push(Input::Sizing(SizingInput::Usage(usage.collect())));
     }
+    inputs.extend(
+        pressure
+            .calibration
+            .get()
+            .map(|time| Input::Sizing(SizingInput::Calibration(*time))),
+    );
     inputs.push(Input::Sample(HostSample {
         cpu_used: sample.cpu_used_millis,
         own_cpu_used: sample.own_cpu_used_millis,

@@ -42,6 +42,7 @@ fn watch(felt: &SharedPressure, file: &Path, budget: f64) {
         keep(file, idle);
         idle
     });
+    felt.calibration.get_or_init(|| idle.arithmetic_time());
     let mut canary = Canary::new(idle);
     loop {
         let usual = if felt.is_busy() {

@@ -4,6 +4,7 @@
 mod input;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use starling_placement::learn::{Colocation, Pair, PlatformId};
 use starling_placement::{ClassId, Classes as _, Column, Excess, Learned, RESOURCES};
@@ -39,6 +40,12 @@ const OVERDUE_MARGIN: f64 = 1.2;
 /// The run time that is recorded for an overdue task, as a multiple of its elapsed time.
 const IMPUTED_FACTOR: f64 = 2.0;
 
+/// The class of the computation with which each machine is calibrated.
+const CALIBRATION: &str = "starling:calibration";
+/// Interval at which a calibration is published again, so that it does not expire.
+const CALIBRATION_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// Number of members that are searched for another platform.
+const MAX_COMPARED: usize = 64;
 /// Microseconds per hour.
 const HOUR: u64 = 3_600_000_000;
 const HOURS: u64 = 24;
@@ -122,6 +129,32 @@ impl Engine {
             // The new estimates may show that a slowdown limit is exceeded.
             let (_, host, mut ctx) = self.split(now, fx);
             host.check_slowdowns(&mut ctx);
+        }
+    }
+
+    /// Publishes this machine's calibration as the run of a class, from which the model infers the speed of all others.
+    /// A cluster with one platform does not need it.
+    pub(super) fn learn_calibration(&mut self, time: Duration, now: Time) {
+        let own = &self.gossip.my_fixed().platform;
+        let is_mixed = || {
+            self.gossip
+                .members()
+                .take(MAX_COMPARED)
+                .filter_map(|it| it.fixed)
+                .any(|it| it.platform != *own)
+        };
+        if now < self.knowledge.calibration_due
+            || time.is_zero()
+            || self.is_throttled()
+            || !is_mixed()
+        {
+            return;
+        }
+        self.knowledge.calibration_due = now + CALIBRATION_INTERVAL;
+        let column = column_name(Column::Platform(own));
+        if self.gossip.known_values(CALIBRATION, &column) < SETTLED_COUNT {
+            self.gossip
+                .measured(now, CALIBRATION, &column, libm::log(time.as_secs_f64()));
         }
     }
 

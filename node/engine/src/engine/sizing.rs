@@ -36,6 +36,7 @@ impl Engine {
         match input {
             SizingInput::Usage(usage) => host.on_usage(usage, &mut ctx),
             SizingInput::Traffic(traffic) => host.forward_traffic(traffic, &mut ctx),
+            SizingInput::Calibration(time) => self.learn_calibration(time, now),
         }
         // Most readings change nothing that a tick would act on.
         self.touched = was_touched || reserved != self.host.requested();

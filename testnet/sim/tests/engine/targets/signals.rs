@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use starling_engine::Input;
+use starling_engine::sizing::SizingInput;
 use starling_placement::{ClassId, Classes as _};
 use starling_sim::load::Program;
 use starling_sim::truth::Truth;
@@ -131,4 +133,27 @@ fn a_noisy_backup_is_found_yields_and_runs_elsewhere() {
     );
     let last = world.load("web").minutes.iter().rev().take(3);
     assert!(last.map(|it| it.slow).sum::<u64>() < 20);
+}
+
+#[test]
+fn the_first_job_prefers_the_machine_with_the_faster_calibration() {
+    for fast in [0, 1] {
+        let (mut world, ..) = unequal();
+        let nodes = world.nodes();
+        for (at, node) in nodes.iter().enumerate() {
+            let time = if at == fast { SECOND } else { 4 * SECOND };
+            world.input(*node, Input::Sizing(SizingInput::Calibration(time)));
+        }
+        world.run_for(MINUTE);
+        for name in ["a", "b"] {
+            run_on(
+                &mut world,
+                name,
+                Workload::compute(Program::linear(1.0, 100.0)),
+                None,
+            );
+            world.run_for(5 * SECOND);
+            assert_eq!(world.load(name).sizes[0].1, nodes[fast]);
+        }
+    }
 }
