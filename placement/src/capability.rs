@@ -52,6 +52,7 @@ capabilities! {
     SECRETS: "secrets" = "supported", "secrets";
     FRAMEWORKS: "frameworks" = "supported", "offers and `keep_alive`";
     PREFETCH: "prefetch" = "supported", "fetching before an update";
+    TARGET_SOURCES: "target-sources" = "supported", "`backlog`, and `p95` by name or by route";
 }
 
 impl Capability {

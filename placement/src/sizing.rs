@@ -3,12 +3,14 @@
 //!
 //! CPU is in cores and time in seconds, except where another unit is stated.
 
+mod backlog;
 mod deadline;
 mod layout;
 mod right_size;
 mod service;
 mod traffic;
 
+pub use backlog::BacklogController;
 pub use deadline::{DeadlineController, ScaleUp, is_worth_moving, size_by_cpu_time};
 pub use layout::{Adjustment, Limits, Replica, adjust};
 pub use right_size::RightSizer;

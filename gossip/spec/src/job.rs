@@ -318,6 +318,7 @@ impl JobSpec {
             needs(!self.routes.is_empty(), Capability::ROUTES),
             needs(!self.secrets.is_empty(), Capability::SECRETS),
             needs(has_network_features, Capability::NETWORK_FEATURES),
+            needs(self.sizing.source.is_some(), Capability::TARGET_SOURCES),
         ];
         let of_steps = self.containers().skip(1).map(|step| &step.processors[..]);
         let of_steps = of_steps.filter(|processors| !processors.is_empty());

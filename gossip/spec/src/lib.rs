@@ -27,6 +27,8 @@ pub mod secrets;
 mod services;
 pub mod sharing;
 pub mod sizing;
+#[doc(hidden)]
+pub mod target_source;
 pub mod update;
 mod validate;
 #[doc(hidden)]

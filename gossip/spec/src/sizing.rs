@@ -8,6 +8,7 @@ use starling_types::time::Time;
 use crate::container::MIN_MEMORY;
 use crate::error::SpecError;
 use crate::job::{JobSpec, MAX_COUNT, Restart};
+use crate::target_source::TargetSource;
 
 /// The range of `cpu = "auto"`, in millicores.
 pub const AUTO_CPU: Bounds<u32> = Bounds::new(10, None);
@@ -32,6 +33,9 @@ pub enum PerformanceTarget {
     /// Each task finishes within this many milliseconds after the submission or the scheduled start.
     #[serde(rename = "f")]
     Finish(u64),
+    /// A queue has at most this many items per task.
+    #[serde(rename = "b")]
+    Backlog(u32),
 }
 
 // A node that does not know a target is neither an owner nor a host of the job.
@@ -78,12 +82,34 @@ pub struct Sizing {
     /// The date of the last change while the job ran; the later change wins. The engine sets it.
     #[serde(rename = "v", skip_serializing_if = "Option::is_none")]
     pub changed: Option<Time>,
+    /// The source of the target's measurements, unless it is the default.
+    #[doc(hidden)]
+    #[serde(rename = "o", skip_serializing_if = "Option::is_none")]
+    pub source: Option<Box<TargetSource>>,
 }
 
 impl Sizing {
     /// Whether nothing was specified.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Whether the target is a backlog, which sets only the count.
+    #[doc(hidden)]
+    pub const fn has_backlog(&self) -> bool {
+        matches!(self.target, Some(PerformanceTarget::Backlog(_)))
+    }
+
+    /// The target that sets the CPU of tasks, if any does.
+    #[doc(hidden)]
+    pub fn cpu_target(&self) -> Option<PerformanceTarget> {
+        self.target.filter(|_| !self.has_backlog())
+    }
+
+    /// Whether the service stops all its tasks while it has no connections or no backlog.
+    #[doc(hidden)]
+    pub fn may_sleep(&self) -> bool {
+        self.sleep_after_ms.is_some() || self.count.is_some_and(|it| it.min == 0)
     }
 
     /// The settings without the fields that the engine sets.
@@ -102,7 +128,7 @@ impl JobSpec {
     /// Replaces the sizing settings, and brings count, requests and limits into their ranges.
     pub fn set_sizing(&mut self, sizing: Sizing) {
         if let Some(count) = sizing.count {
-            self.count = count.limit(self.count);
+            self.count = count.limit(self.count).max(1);
         }
         if let Some(cpu) = sizing.cpu {
             (self.need.cpu, self.cpu_limit) = (cpu.limit(self.need.cpu), cpu.max);
@@ -125,7 +151,14 @@ impl JobSpec {
         if new.memory.is_some() {
             (same.need.memory, same.memory_limit) = (self.need.memory, self.memory_limit);
         }
-        let shape = |it: &Sizing| (it.cpu.is_some(), it.memory.is_some(), it.file.clone());
+        let shape = |it: &Sizing| {
+            (
+                it.cpu.is_some(),
+                it.memory.is_some(),
+                it.file.clone(),
+                it.source.clone(),
+            )
+        };
         !old.is_default() && !new.is_default() && shape(old) == shape(new) && same == *self
     }
 
@@ -144,20 +177,20 @@ impl JobSpec {
         let sizing = &self.sizing;
         let (target, sleeps) = (sizing.target, sizing.sleep_after_ms.is_some());
         let is_service = self.restart == Restart::Always && self.schedule.is_none();
-        let is_p95 = matches!(target, Some(PerformanceTarget::P95(_)));
         let is_rate = matches!(target, Some(PerformanceTarget::Rate(_)));
         let is_finish = matches!(target, Some(PerformanceTarget::Finish(_)));
         let is_span = |ms: u64| (1..=MAX_SPAN_MS).contains(&ms);
         let is_valid = target.is_none_or(|target| match target {
             PerformanceTarget::P95(micros) => (1..=3_600_000_000).contains(&micros),
             PerformanceTarget::Rate(rate) => rate > 0,
+            PerformanceTarget::Backlog(items) => items > 0,
             PerformanceTarget::Finish(ms) => is_span(ms),
         });
         let is_count = |it: Bounds<u32>| {
-            it.min > 0
+            (it.min > 0 || sizing.has_backlog())
                 && it
                     .max
-                    .is_some_and(|max| (it.min..=MAX_COUNT).contains(&max))
+                    .is_some_and(|max| (it.min.max(1)..=MAX_COUNT).contains(&max))
         };
         let is_cpu = |it: Bounds<u32>| it.min > 0 && it.max.is_none_or(|max| max >= it.min);
         let is_memory = |it: Bounds<u64>| it.max.is_none_or(|max| max >= it.min.max(MIN_MEMORY));
@@ -172,7 +205,7 @@ impl JobSpec {
         #[rustfmt::skip]
         let rules = [
             (!is_valid, "target", "the value is zero or too large", "specify, for example, `p95 = \"200ms\"`, `rate = 500` or `finish = \"2h\"`"),
-            (!sizing.count.is_none_or(is_count), "count", "the range is empty or outside 1..100000", "specify, for example, `2..8`; `sleep_after` lets a service have no tasks"),
+            (!sizing.count.is_none_or(is_count), "count", "the range is empty or outside 1..100000", "specify, for example, `2..8`; a service has no tasks only with `sleep_after` or a `backlog` target"),
             (!sizing.cpu.is_none_or(is_cpu), "cpu", "the range is empty or starts at zero", "specify, for example, `0.1..4` or `auto`"),
             (!sizing.memory.is_none_or(is_memory), "memory", "the range is empty or ends below 6MiB", "specify, for example, `64MiB..2GiB` or `auto`"),
             (!sizing.sleep_after_ms.is_none_or(is_span), "sleep_after", "the duration is zero or longer than a year", "specify, for example, `15m`"),
@@ -180,14 +213,13 @@ impl JobSpec {
             (!sizing.file.iter().all(is_path), "progress.file", "the path is empty or invalid", "name the file that the task reads from start to end"),
             (sizing.file.is_some() && (sizing.total.is_some() || self.progress.is_some()), "progress.file", "a task has one source of progress", "omit `file`, or `total` and `metric`"),
             (sizing.file.is_some() && self.vm.is_some(), "progress.file", "files in a virtual machine are not visible", "use `progress.metric` with `progress.total`"),
-            ((is_p95 || is_rate) && !is_service, "target", "`p95` and `rate` apply only to services", "add `restart = \"always\"`, or use `finish`"),
-            (is_p95 && !self.is_published(), "publish", "`p95` is measured in the ingress, and the job publishes no name", "add `publish`, for example `publish = [\"app.example.com=8080\"]`"),
+            (target.is_some() && !is_finish && !is_service, "target", "`p95`, `rate` and `backlog` apply only to services", "add `restart = \"always\"`, or use `finish`"),
             (is_rate && !is_measured, "progress", "`rate` is measured by progress, which the job does not report", "add `progress` with the `metric` that counts completed work, or with `pipe = true` if a process writes to $STARLING_PROGRESS"),
             (sizing.pipe && !is_process, "progress.pipe", "only processes have the progress pipe", "use `progress.metric`"),
             (is_finish && self.restart == Restart::Always, "target", "a service does not finish", "use `p95` or `rate`, or omit `restart`"),
             (is_finish && (self.sharing.gang || self.vm.is_some()), "target", "a gang or a virtual machine cannot be resized to meet a deadline", "omit `target`"),
             (is_finish && sizing.cpu.is_none(), "cpu", "`finish` is met by changing the CPU of tasks, which is fixed", "omit `cpu`, or specify `auto` or a range"),
-            (sizing.count.is_some() && !is_p95 && !is_rate, "target", "a range in `count` needs a target by which tasks are added", "add `target` with `p95` or `rate`, or specify one number"),
+            (sizing.count.is_some() && (target.is_none() || is_finish), "target", "a range in `count` needs a target by which tasks are added", "add `target` with `p95`, `rate` or `backlog`, or specify one number"),
             (resizes && self.vm.is_some(), "cpu", "a virtual machine cannot be resized", "specify numbers for `cpu` and `memory`; a range in `count` scales it"),
             (resizes && self.sharing.gang, "gang", "the members of a gang cannot be resized", "specify numbers for `cpu` and `memory`"),
             ((sleeps || sizing.count.is_some()) && self.sharing.each_node, "on", "a service on each node has one replica per node", "omit `on`, or `count` and `sleep_after`"),
@@ -198,7 +230,7 @@ impl JobSpec {
         ];
         match rules.into_iter().find(|(is_broken, ..)| *is_broken) {
             Some((_, field, problem, remedy)) => Err(SpecError::new(field, problem, remedy)),
-            None => Ok(()),
+            None => crate::target_source::check(self),
         }
     }
 }

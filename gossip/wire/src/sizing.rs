@@ -8,6 +8,8 @@ use starling_placement::Resources;
 use starling_placement::sizing::{Latencies, RequestCounts};
 use starling_spec::job::Epoch;
 pub use starling_spec::sizing::*;
+#[doc(hidden)]
+pub use starling_spec::target_source::{TargetSource, selects};
 use starling_types::ids::{JobId, NodeId, TaskId};
 use starling_types::time::Time;
 

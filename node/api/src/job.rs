@@ -1,5 +1,7 @@
 //! Job and task status.
 
+mod detail;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -140,11 +142,13 @@ impl JobSummary {
 
 /// A job with its tasks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(from = "detail::Encoded", into = "detail::Encoded")]
 pub struct JobDetail {
     /// State and task counts.
     #[serde(flatten)]
     pub summary: JobSummary,
-    /// The submitted request.
+    /// The submitted request. A target with `backlog`, `by_name` or `routes` is empty in its JSON. The key
+    /// `spec_additions` then has that `target`, and the start of `count` as `min_count`.
     pub spec: JobRequest,
     /// The images that its containers run, one per CPU architecture; omitted if it records none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

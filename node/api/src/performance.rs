@@ -55,6 +55,8 @@ pub enum TargetKind {
     Rate,
     /// The time from the submission or the scheduled start to the end, in milliseconds.
     Finish,
+    /// Items in a queue per task.
+    Backlog,
     /// A kind that was added in a newer version.
     #[serde(other)]
     Other,

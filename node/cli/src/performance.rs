@@ -75,6 +75,7 @@ pub(crate) fn summary(target: &TargetView, now_ms: u64) -> String {
         None => return String::new(),
         Some(TargetKind::P95) => format!("p95 {}, ", of(latency)),
         Some(TargetKind::Rate) => format!("rate {}/s, ", of(number)),
+        Some(TargetKind::Backlog) => format!("backlog {} per task, ", of(number)),
         Some(_) => String::new(),
     };
     if let Some(at) = target.ends_at_ms {
@@ -134,7 +135,8 @@ pub(crate) fn usage_facts(
     let cpu = units::cores(size.cpu_millis.div_ceil(10).saturating_mul(10));
     let (memory, automatic) = (size.memory.div_ceil(1 << 20), sizing(job));
     let keys = [
-        (automatic.cpu.is_none() && automatic.target.is_none()).then(|| format!("cpu = {cpu}")),
+        (automatic.cpu.is_none() && automatic.cpu_target().is_none())
+            .then(|| format!("cpu = {cpu}")),
         (automatic.memory.is_none() && job.vm.is_none())
             .then(|| format!("memory = \"{memory}MiB\"")),
     ];

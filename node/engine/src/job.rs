@@ -389,14 +389,14 @@ impl Job {
         sizing
             .pinned
             .filter(|count| *count > 0)
-            .or_else(|| Some(sizing.count?.min))
+            .or_else(|| Some(sizing.count?.min.max(1)))
             .unwrap_or(self.spec.count)
     }
 
-    /// Whether the service has stopped its tasks until the next connection.
+    /// Whether the service has stopped its tasks until the next connection, or the next item in its queue.
     pub fn is_asleep(&self) -> bool {
         let sizing = &self.spec.sizing;
-        let sleeps = sizing.sleep_after_ms.is_some() && sizing.pinned != Some(0);
+        let sleeps = sizing.may_sleep() && sizing.pinned != Some(0);
         sleeps && self.state == JobState::Active && self.wanted() == 0
     }
 

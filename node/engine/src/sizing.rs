@@ -48,6 +48,8 @@ pub enum SizingInput {
     Traffic(Vec<(NodeId, Traffic)>),
     /// The time that this machine needs for a computation that is the same on all nodes. It may be repeated.
     Calibration(Duration),
+    /// The number of items in the queue of a job for which this node acts, or the reason why it is unknown.
+    Backlog(JobId, Result<u32, String>),
 }
 
 /// One reading of a task's usage.
@@ -168,6 +170,8 @@ pub enum Shortfall {
     NoProgress,
     /// The tasks respond with server errors. Contains their percentage.
     Errors(u8),
+    /// The length of the queue cannot be read.
+    NoBacklog,
 }
 
 impl Shortfall {
@@ -184,6 +188,7 @@ impl Shortfall {
             Self::NotCpuBound => "more CPU does not help".to_owned(),
             Self::NoReports => "a task or an ingress does not report".to_owned(),
             Self::NoProgress => "progress is unknown".to_owned(),
+            Self::NoBacklog => "the backlog cannot be read".to_owned(),
             Self::Errors(percent) => format!("{percent}% of the responses are server errors"),
         }
     }
@@ -201,6 +206,7 @@ impl Shortfall {
                 "check the disks and services that the job waits for and its number of threads, or relax the target"
             }
             Self::Errors(_) => "check `starling logs` and the services that the job uses",
+            Self::NoBacklog => "see the error in `starling why`, and check `target.service`",
             Self::NoReports => "check `starling nodes`, and that a node runs an ingress",
             Self::NoProgress => {
                 "write progress to $STARLING_PROGRESS or set `progress.metric`; `finish` also needs `progress.total` or `progress.file`"

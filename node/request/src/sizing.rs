@@ -3,8 +3,9 @@
 use starling_api::quantity::AUTO;
 use starling_api::{ApiError, Quantity, Reservation, TargetRequest};
 use starling_spec::sizing::{AUTO_CPU, AUTO_MEMORY, Bounds};
+use starling_spec::target_source::TargetSource;
 use starling_spec::version::Transition;
-use starling_spec::{JobSpec, PerformanceTarget, Sizing};
+use starling_spec::{JobSpec, Metric, PerformanceTarget, Sizing};
 
 /// Maximum rate and total, in units of progress.
 const MAX_UNITS: f64 = 1e15;
@@ -75,20 +76,81 @@ fn units(thousandths: u64) -> f64 {
 
 /// Validates a target.
 pub fn target_from_request(target: &TargetRequest) -> Result<PerformanceTarget, ApiError> {
-    Ok(match (&target.p95, target.rate, &target.finish) {
-        (Some(time), None, None) => PerformanceTarget::P95(time.long_millis("target.p95")? * 1_000),
-        (None, Some(rate), None) => PerformanceTarget::Rate(thousandths("target.rate", rate)?),
-        (None, None, Some(time)) => PerformanceTarget::Finish(time.long_millis("target.finish")?),
-        _ => {
-            let remedy = "specify one of `p95`, `rate` and `finish`";
-            return Err(ApiError::invalid("target", "a job has one target", remedy));
-        }
-    })
+    Ok(
+        match (&target.p95, target.rate, &target.finish, target.backlog) {
+            (Some(time), None, None, None) => {
+                PerformanceTarget::P95(time.long_millis("target.p95")? * 1_000)
+            }
+            (None, Some(rate), None, None) => {
+                PerformanceTarget::Rate(thousandths("target.rate", rate)?)
+            }
+            (None, None, Some(time), None) => {
+                PerformanceTarget::Finish(time.long_millis("target.finish")?)
+            }
+            (None, None, None, Some(items)) => PerformanceTarget::Backlog(items),
+            _ => {
+                let remedy = "specify one of `p95`, `rate`, `finish` and `backlog`";
+                return Err(ApiError::invalid("target", "a job has one target", remedy));
+            }
+        },
+    )
 }
 
-fn target_into_request(target: PerformanceTarget) -> TargetRequest {
+fn source_from_request(target: TargetRequest) -> Result<Option<Box<TargetSource>>, ApiError> {
+    let TargetRequest {
+        by_name,
+        routes,
+        service,
+        command,
+        metric,
+        port,
+        path,
+        ..
+    } = target;
+    if metric.is_none() && (port.is_some() || path.is_some()) {
+        return Err(ApiError::invalid(
+            "target",
+            "`port` and `path` apply only to `metric`",
+            "omit them",
+        ));
+    }
+    let metric = metric.map(|name| Metric {
+        name,
+        port: port.unwrap_or(0),
+        path: path.unwrap_or_default(),
+    });
+    let source = TargetSource {
+        by_name,
+        routes,
+        service: service.unwrap_or_default(),
+        command,
+        metric,
+    };
+    Ok((source != TargetSource::default()).then(|| Box::new(source)))
+}
+
+fn target_into_request(target: PerformanceTarget, source: Option<&TargetSource>) -> TargetRequest {
     let mut request = TargetRequest::default();
+    let TargetSource {
+        by_name,
+        routes,
+        service,
+        command,
+        metric,
+    } = source.cloned().unwrap_or_default();
+    let given = |text: String| (!text.is_empty()).then_some(text);
+    (
+        request.by_name,
+        request.routes,
+        request.service,
+        request.command,
+    ) = (by_name, routes, given(service), command);
+    if let Some(Metric { name, port, path }) = metric {
+        (request.metric, request.port, request.path) =
+            (Some(name), (port > 0).then_some(port), given(path));
+    }
     match target {
+        PerformanceTarget::Backlog(items) => request.backlog = Some(items),
         PerformanceTarget::P95(micros) => request.p95 = Some(millis(micros.div_ceil(1_000))),
         PerformanceTarget::Rate(rate) => request.rate = Some(units(rate)),
         PerformanceTarget::Finish(ms) => request.finish = Some(millis(ms)),
@@ -135,11 +197,13 @@ pub(crate) fn apply(
             ));
         }
     }
-    let is_auto = request.cpu.is_none() && defaults_to_auto(spec, target.is_some());
+    let is_auto = request.cpu.is_none()
+        && defaults_to_auto(spec, target.as_ref().is_some_and(|it| it.backlog.is_none()));
     let sleep_after = sleep_after.map(|time| time.long_millis("sleep_after"));
     let total = progress_total.map(|total| thousandths("progress.total", total));
     let mut sizing = Sizing::default();
     sizing.target = target.as_ref().map(target_from_request).transpose()?;
+    sizing.source = source_from_request(target.unwrap_or_default())?;
     sizing.count = max_count.map(|max| Bounds::new(spec.count, Some(max)));
     sizing.cpu = cpu.or_else(|| is_auto.then_some(AUTO_CPU));
     sizing.memory = memory;
@@ -171,7 +235,9 @@ pub(crate) fn check_sleep(spec: &JobSpec) -> Result<(), ApiError> {
 
 pub(crate) fn into_request(sizing: &Sizing) -> SizingFields {
     SizingFields {
-        target: sizing.target.map(target_into_request),
+        target: sizing
+            .target
+            .map(|it| target_into_request(it, sizing.source.as_deref())),
         max_count: sizing.count.and_then(|count| count.max),
         sleep_after: sizing.sleep_after_ms.map(millis),
         progress_pipe: sizing.pipe,

@@ -29,6 +29,14 @@ offers | pc | [true]
 target.p95 | pcv | ["#ms", #] | {"restart": "always", "publish": "a.b=80"}
 target.rate | pcv | [#, 0.#] | {"restart": "always", "progress.metric": "done", "progress.port": 80}
 target.finish | pc | ["#h"]
+target.by_name | pc | [true] | {"restart": "always", "name": "db", "publish": "a.b=80", "target.p95": "1s"}
+target.routes | pcv | [["/a#", "!a.b/c"]] | {"restart": "always", "publish": "a.b=80", "target.p95": "1s"}
+target.backlog | pcv | [#] | {"restart": "always", "count": "0..4", "target.service": "q", "target.metric": "m"}
+target.service | pcv | ["q#"] | {"restart": "always", "count": "0..4", "target.backlog": 5, "target.metric": "m"}
+target.command | pcv | [["llen", "#"]] | {"restart": "always", "count": "0..4", "target.backlog": 5, "target.service": "q"}
+target.metric | pcv | ["m#"] | {"restart": "always", "count": "0..4", "target.backlog": 5, "target.service": "q"}
+target.port | pcv | [#] | {"restart": "always", "count": "0..4", "target.backlog": 5, "target.service": "q", "target.metric": "m"}
+target.path | pcv | ["/m#"] | {"restart": "always", "count": "0..4", "target.backlog": 5, "target.service": "q", "target.metric": "m"}
 sleep_after | pc | ["#m"] | {"restart": "always", "name": "web", "publish": "a.b=80"}
 command | pc | [["sleep", "#"], ["false"]]
 image | c | ["app:#", "other"]

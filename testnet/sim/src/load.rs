@@ -33,6 +33,8 @@ pub struct Workload {
     pub input_rate: f64,
     /// Whether the services on a machine wait for half of their time beside these tasks, unless those yield.
     pub is_noisy: bool,
+    /// The items in a queue, each of which is a second of work. Tasks of [`Kind::Compute`] idle while it is empty.
+    pub queue: Option<f64>,
     /// The working set of each task, in bytes.
     pub memory: u64,
     /// Whether a task may also use the unreserved CPU of its machine. Otherwise it gets exactly its reservation.
@@ -71,6 +73,7 @@ impl Workload {
             io_rate: 0,
             input_rate: 0.0,
             is_noisy: false,
+            queue: None,
             memory: 50 << 20,
             can_burst: false,
             seed: None,

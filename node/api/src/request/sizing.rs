@@ -17,13 +17,13 @@ use utoipa::openapi::schema::{ObjectBuilder, OneOfBuilder as OneOf, Schema, Type
 use crate::quantity::AUTO;
 use crate::{ApiError, JobRequest, MetricRequest, Quantity, clipped};
 
-/// A performance target. Exactly one key is required.
+/// A performance target. Exactly one of `p95`, `rate`, `finish` and `backlog` is required.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, expecting = "a table such as { p95 = \"200ms\" }")]
 #[non_exhaustive]
 pub struct TargetRequest {
     /// Services only. Time within which 95% of the requests through the ingress are answered, in seconds or with a unit
-    /// (`200ms`). Requires `publish`.
+    /// (`200ms`). Requires `publish` or `by_name`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub p95: Option<Quantity>,
     /// Services only. Units of progress per second, summed over all tasks. Requires `progress.metric` or
@@ -34,26 +34,84 @@ pub struct TargetRequest {
     /// (`2h`). Without `progress.total` or `progress.file`, tasks are sized by the CPU time of earlier runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finish: Option<Quantity>,
+    /// With `p95`: also time the requests by service name. Blocking commands count as slow. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub by_name: bool,
+    /// With `p95`: the requests through the ingress that are timed, as prefixes such as `/api` or `a.example.com/api`.
+    /// A leading `!` excludes a prefix. Default: all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<String>,
+    /// Services only. Number of items in a queue for which one task runs. Requires `service`, `command` or `metric`, and
+    /// a range in `count`, which may start at 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backlog: Option<u32>,
+    /// With `backlog`: the service of the same project from which the number of items is read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+    /// With `backlog`: a program and its arguments that print the number of items in a task of `service`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub command: Vec<String>,
+    /// With `backlog`: a gauge in the Prometheus text format that `service` serves, such as `length{queue="mail"}`.
+    /// Matching series are summed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metric: Option<String>,
+    /// With `metric`: the port on which `service` listens. Default: its first port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    /// With `metric`: the HTTP path. Default: `/metrics`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
 }
 
-/// Parses `p95=200ms`, `rate=500` or `finish=2h`.
+impl TargetRequest {
+    /// Sets a key from text. A route is added to the others, and a command runs in a shell.
+    #[doc(hidden)]
+    pub fn set(&mut self, key: &str, value: &str) -> Result<(), ApiError> {
+        let invalid = || invalid_target(&format!("{key}={value}"));
+        match key {
+            "p95" => self.p95 = Some(value.into()),
+            "rate" => self.rate = Some(value.parse().map_err(|_| invalid())?),
+            "finish" => self.finish = Some(value.into()),
+            "by_name" => self.by_name = value.parse().map_err(|_| invalid())?,
+            "routes" => self.routes.push(value.into()),
+            "backlog" => self.backlog = Some(value.parse().map_err(|_| invalid())?),
+            "service" => self.service = Some(value.into()),
+            "command" => self.command = ["sh", "-c", value].map(str::to_owned).into(),
+            "metric" => self.metric = Some(value.into()),
+            "port" => self.port = Some(value.parse().map_err(|_| invalid())?),
+            "path" => self.path = Some(value.into()),
+            _ => return Err(invalid()),
+        }
+        Ok(())
+    }
+}
+
+fn invalid_target(text: &str) -> ApiError {
+    let problem = format!("`{}` is not a valid target", clipped(text));
+    ApiError::invalid(
+        "target",
+        problem,
+        "use, for example, p95=200ms, rate=500 or finish=2h",
+    )
+}
+
+/// Parses keys such as `finish=2h` or `p95=200ms,by_name=true`. A `command` extends to the end.
 impl FromStr for TargetRequest {
     type Err = ApiError;
 
-    fn from_str(text: &str) -> Result<Self, ApiError> {
+    fn from_str(mut text: &str) -> Result<Self, ApiError> {
         let mut target = Self::default();
-        match text.split_once('=') {
-            Some(("p95", time)) => target.p95 = Some(time.into()),
-            Some(("rate", rate)) => target.rate = rate.parse().ok(),
-            Some(("finish", time)) => target.finish = Some(time.into()),
-            _ => {}
+        loop {
+            let (key, rest) = text.split_once('=').ok_or_else(|| invalid_target(text))?;
+            let is_end = |at: &usize| {
+                key != "command" && (!rest[..*at].contains('{') || rest[..*at].ends_with('}'))
+            };
+            let Some(end) = rest.match_indices(',').map(|it| it.0).find(is_end) else {
+                return target.set(key, rest).map(|()| target);
+            };
+            target.set(key, &rest[..end])?;
+            text = &rest[end + 1..];
         }
-        if target == Self::default() {
-            let problem = format!("`{}` is not a valid target", clipped(text));
-            let remedy = "use, for example, p95=200ms, rate=500 or finish=2h";
-            return Err(ApiError::invalid("target", problem, remedy));
-        }
-        Ok(target)
     }
 }
 
@@ -72,18 +130,20 @@ impl FromStr for TaskCount {
     type Err = ApiError;
 
     fn from_str(text: &str) -> Result<Self, ApiError> {
-        let number = |number: &str| {
+        let number = |number: &str, least: u32| {
             let valid = number.trim().parse().ok();
-            valid.filter(|n| (1..=100_000).contains(n)).ok_or_else(|| {
-                let problem = format!("`{}` is not a valid count", clipped(text));
-                let remedy = "use a number from 1 to 100000, or a range such as 2..8";
-                ApiError::invalid("count", problem, remedy)
-            })
+            valid
+                .filter(|n| (least..=100_000).contains(n))
+                .ok_or_else(|| {
+                    let problem = format!("`{}` is not a valid count", clipped(text));
+                    let remedy = "use a number from 1 to 100000, or a range such as 2..8";
+                    ApiError::invalid("count", problem, remedy)
+                })
         };
         let (min, max) = text.split_once("..").unzip();
         Ok(Self {
-            min: number(min.unwrap_or(text))?,
-            max: max.map(number).transpose()?,
+            min: number(min.unwrap_or(text), max.is_none().into())?,
+            max: max.map(|max| number(max, 1)).transpose()?,
         })
     }
 }

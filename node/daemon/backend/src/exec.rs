@@ -35,7 +35,7 @@ const QUEUE: usize = 64;
 pub struct Sessions {
     pub(crate) executors: Executors,
     /// Whether exec is enabled.
-    allows: bool,
+    pub(crate) allows: bool,
     open: Arc<Mutex<BTreeMap<u64, mpsc::Sender<Typed>>>>,
 }
 

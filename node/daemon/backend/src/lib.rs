@@ -8,6 +8,7 @@
 mod anonymous_volumes;
 mod attempts;
 mod backend;
+mod backlog;
 mod batch;
 mod checks;
 mod declared;

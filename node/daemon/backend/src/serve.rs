@@ -265,6 +265,9 @@ async fn dispatch(
             let failed = |error| Box::pin(stream::iter([Err(error)])) as ItemStream<_>;
             respond_with_stream::<call::Copy, _>(reply, progress.unwrap_or_else(failed)).await;
         }
+        PeerRequest::Backlog(key, source) => {
+            respond::<super::backlog::Backlog>(reply, &local.backlog(key, *source).await).await
+        }
         PeerRequest::Performance(job) => {
             respond::<super::performance::Performance>(reply, &local.performance(job).await).await
         }

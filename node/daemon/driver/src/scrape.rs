@@ -129,21 +129,24 @@ fn due(engine: &Engine) -> Vec<(Key, Counter)> {
 
 /// The counter's value, if the task serves it.
 async fn read(at: SocketAddr, metric: &Metric) -> Option<f64> {
-    let text = tokio::time::timeout(REQUEST_TIMEOUT, fetch(at, metric))
-        .await
-        .ok()??;
-    value(&text, &metric.name)
+    let read = async { read_from(TcpStream::connect(at).await.ok()?, metric).await };
+    tokio::time::timeout(REQUEST_TIMEOUT, read).await.ok()?
 }
 
-async fn fetch(at: SocketAddr, metric: &Metric) -> Option<String> {
-    let stream = TcpStream::connect(at).await.ok()?;
+/// The value of a metric that is served on a connection.
+pub async fn read_from(stream: TcpStream, metric: &Metric) -> Option<f64> {
     let (status, body) = starling_outbound::get(stream, metric.path(), MAX_RESPONSE).await?;
     let fine = status == StatusCode::OK;
-    fine.then(|| String::from_utf8_lossy(&body).into_owned())
+    fine.then(|| value(&String::from_utf8_lossy(&body), &metric.name))?
 }
 
-/// The sum of a metric over its labels, from the Prometheus text format. `None` if it is absent.
+/// The sum of a metric over its labels, from the Prometheus text format. `None` if it is absent. The name may
+/// select labels, as in `length{queue="mail"}`.
 fn value(text: &str, name: &str) -> Option<f64> {
+    let (name, selector) = name
+        .trim_end_matches('}')
+        .split_once('{')
+        .unwrap_or((name, ""));
     let values = text.lines().filter_map(|line| {
         let rest = line.strip_prefix(name)?;
         let blank = [' ', '\t'];
@@ -151,10 +154,19 @@ fn value(text: &str, name: &str) -> Option<f64> {
             return None;
         }
         let rest = rest.trim_start_matches(blank);
-        let rest = match rest.strip_prefix('{') {
-            Some(labels) => after_labels(labels)?,
-            None => rest,
+        let (labels, rest) = match rest.strip_prefix('{') {
+            Some(labels) => labels.split_at(labels.len() - after_labels(labels)?.len()),
+            None => ("", rest),
         };
+        let has = |wanted: &str| {
+            labels
+                .trim_end_matches('}')
+                .split(',')
+                .any(|it| it.trim() == wanted.trim())
+        };
+        if !selector.split_terminator(',').all(has) {
+            return None;
+        }
         let value: f64 = rest.split_ascii_whitespace().next()?.parse().ok()?;
         (value.is_finite() && value >= 0.0).then_some(value)
     });
@@ -223,5 +235,21 @@ mod tests {
         }
         assert_eq!((thousandths(-1.0), thousandths(f64::NAN)), (0, 0));
         assert_eq!(thousandths(1e300), 1_000_000_000_000_000_000);
+    }
+
+    #[test]
+    fn labels_select_series() {
+        let text =
+            "len{db=\"0\",key=\"a\"} 1\nlen{db=\"1\",key=\"a\"} 2\nlen{subkey=\"a\"} 4\nlen 8\n";
+        let names = [
+            "len",
+            r#"len{key="a"}"#,
+            r#"len{key="a", db="1"}"#,
+            r#"len{key="b"}"#,
+        ];
+        assert_eq!(
+            names.map(|name| value(text, name)),
+            [Some(15.0), Some(3.0), Some(2.0), None]
+        );
     }
 }

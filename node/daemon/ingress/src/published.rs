@@ -8,7 +8,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use starling_peer::caller::Caller;
 use starling_services::{
-    Connection, Endpoint, LocatedEndpoint, RouteTable, Sleeper, Stream, Wait, WaitError,
+    Connection, Endpoint, LocatedEndpoint, Purpose, RouteTable, Sleeper, Stream, Wait, WaitError,
 };
 use starling_wire::JobId;
 use starling_wire::route::{Route, RouteOptions};
@@ -202,8 +202,13 @@ impl Site for Published {
             let had_tasks = !tasks.is_empty();
             if had_tasks {
                 let (prefer, idle) = (destination.prefer, |backend| destination.idle(backend));
+                let purpose = match tasks.iter().all(|(it, _)| it.endpoint.times(host, path)) {
+                    _ if is_health_check => Purpose::HealthCheck,
+                    true => Purpose::Request,
+                    false => Purpose::UntimedRequest,
+                };
                 match services
-                    .connect_client(tasks, prefer, caller, is_health_check, idle)
+                    .connect_client(tasks, prefer, caller, purpose, idle)
                     .await
                 {
                     Ok((connection, pending)) => {

@@ -171,6 +171,8 @@ pub enum PeerRequest {
     FailedChecks,
     /// Deletes the node's record of a finished job.
     RemoveJob(JobId),
+    /// Reads the length of a queue from a task on the node.
+    Backlog((TaskId, Epoch), Box<starling_wire::sizing::TargetSource>),
     /// The host paths and secrets of the jobs that the node acts for.
     Requirements,
     /// The paths among these that the node lacks.

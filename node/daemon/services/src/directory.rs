@@ -271,7 +271,10 @@ impl Directory {
         let reporting = |host, endpoint: &Endpoint| Reporting {
             host,
             is_metered: endpoint.metering.is_some(),
-            lists_unused: is_ingress && endpoint.metering.is_some(),
+            turn_target: endpoint.turn_target(),
+            // A service that is timed by name may have no ingress.
+            lists_unused: (is_ingress && endpoint.metering.is_some())
+                || (host == self.me() && endpoint.turn_target().is_some()),
         };
         let known = self.read(|all| {
             located(all)
@@ -292,6 +295,15 @@ impl Directory {
             lock(&self.shared.remote_endpoints).get(&node),
             Some(Some(_))
         )
+    }
+
+    /// Connects to a ready task on this node, without counting that as traffic. The error is a message for users.
+    pub async fn connect_local(
+        &self,
+        key: Key,
+        port: u16,
+    ) -> Result<tokio::net::TcpStream, String> {
+        self.local().connect(key, port, None).await
     }
 
     /// The number of connections from this node to a task.
@@ -387,13 +399,9 @@ impl Directory {
         ready: Vec<(LocatedEndpoint, u16)>,
         prefer: Prefer,
         caller: Caller,
-        is_health_check: bool,
+        purpose: Purpose,
         idle: impl Fn(Backend) -> Option<T>,
     ) -> io::Result<(Connection<Reusable<T>>, Option<PendingRequest>)> {
-        let purpose = match is_health_check {
-            true => Purpose::HealthCheck,
-            false => Purpose::Request,
-        };
         let reuse = move |backend| idle(backend).map(Reusable::Idle);
         self.connect_to(ready, prefer, Some(caller), purpose, reuse)
             .await

@@ -58,6 +58,11 @@ pub struct Metering {
     cpu: u32,
     /// The path whose requests do not keep the service awake.
     health_path: Option<String>,
+    /// Whether requests by service name are timed, and the routes of the timed requests through the ingress.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    by_name: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    routes: Vec<String>,
 }
 
 impl Metering {
@@ -83,6 +88,12 @@ impl Metering {
             p95_us,
             cpu: if is_sized { cpu } else { 0 },
             health_path: health.map(|health| health.path.clone()),
+            by_name: sizing.source.iter().any(|it| it.by_name),
+            routes: sizing
+                .source
+                .iter()
+                .flat_map(|it| it.routes.clone())
+                .collect(),
         })
     }
 }
@@ -120,6 +131,21 @@ impl Endpoint {
     /// The job's `p95` target.
     pub(crate) fn latency_target(&self) -> Option<Duration> {
         self.metering.as_ref()?.p95_us.map(Duration::from_micros)
+    }
+
+    /// The job's `p95` target, if it covers requests by service name.
+    pub(crate) fn turn_target(&self) -> Option<Duration> {
+        self.metering
+            .as_ref()?
+            .by_name
+            .then(|| self.latency_target())?
+    }
+
+    /// Whether the latency of a request through the ingress counts.
+    pub fn times(&self, host: &str, path: &str) -> bool {
+        self.metering
+            .iter()
+            .all(|it| starling_wire::sizing::selects(&it.routes, host, path))
     }
 
     /// The task's CPU in millicores; 0 if its job does not balance by size.

@@ -67,7 +67,7 @@ pub use endpoint::{Endpoint, Metering, Sleeper};
 use futures::future::OptionFuture;
 pub(crate) use handover::Handover;
 pub use members::Endpoints;
-pub use meters::{Counted, PendingRequest, RecentRequests};
+pub use meters::{Counted, PendingRequest, Purpose, RecentRequests};
 use networks::Networks;
 pub use processes::{ForProcesses, variables};
 use proxies::Proxies;

@@ -19,11 +19,13 @@ const RECENT_PERIOD: Duration = Duration::from_secs(30);
 
 /// The use of a connection to a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     /// It belongs to a client of a service proxy.
     Proxy,
     /// It carries one request through the ingress.
     Request,
+    /// The same, for a route that the target does not cover.
+    UntimedRequest,
     /// It carries a request for the service's health path, which is not activity.
     HealthCheck,
 }
@@ -53,6 +55,8 @@ pub(crate) struct Reporting {
     pub(crate) is_metered: bool,
     /// Whether it is reported even if this node has never connected to it.
     pub(crate) lists_unused: bool,
+    /// The latency target for requests by service name, if it has one.
+    pub(crate) turn_target: Option<Duration>,
 }
 
 /// The counters of all placements. Clones share their state.
@@ -73,6 +77,7 @@ struct Meter {
     is_metered: bool,
     /// The requests in the last report.
     sent: u64,
+    turn_target: Option<Duration>,
     /// Open connections, including those of health checks.
     open: usize,
     counts: RequestCounts,
@@ -174,7 +179,7 @@ impl Meters {
                 return true;
             };
             if let Some(it) = known.get(key) {
-                meter.is_metered = it.is_metered;
+                (meter.is_metered, meter.turn_target) = (it.is_metered, it.turn_target);
             }
             let requests = meter.counts.arrived + meter.counts.done + meter.counts.untimed;
             let has_requests = std::mem::replace(&mut meter.sent, requests) != requests;
@@ -217,11 +222,14 @@ impl Counted {
         self.key
     }
 
-    /// Counts a request through a service proxy.
-    pub(crate) fn begin_turn(&self) {
-        if let Some(meter) = self.meters.lock().placements.get_mut(&self.key) {
-            meter.counts.untimed += 1;
-        }
+    /// Counts a request through a service proxy. Returns its timer if the job's target covers it.
+    pub(crate) fn begin_turn(&self) -> Option<PendingRequest> {
+        let mut state = self.meters.lock();
+        let meter = state.placements.get_mut(&self.key)?;
+        meter.counts.untimed += u64::from(meter.turn_target.is_none());
+        meter
+            .turn_target
+            .map(|target| self.begin(meter, Instant::now(), Some(target)))
     }
 
     /// Records that the task has accepted the connection. For a request, which began at `since`, returns its timer.
@@ -233,21 +241,23 @@ impl Counted {
         let mut state = self.meters.lock();
         let meter = state.placements.get_mut(&self.key)?;
         meter.counts.connections += u64::from(self.purpose == Purpose::Proxy);
-        if self.purpose != Purpose::Request {
-            return None;
-        }
+        meter.counts.untimed += u64::from(self.purpose == Purpose::UntimedRequest);
+        (self.purpose == Purpose::Request).then(|| self.begin(meter, since, target))
+    }
+
+    fn begin(&self, meter: &mut Meter, since: Instant, target: Option<Duration>) -> PendingRequest {
         meter.counts.arrived += 1;
         let due = target.and_then(|target| since.checked_add(target));
         let deadline = due.map(|due| (due, meter.counts.arrived));
         meter.deadlines.extend(deadline);
-        Some(PendingRequest {
+        PendingRequest {
             meters: self.meters.clone(),
             key: self.key,
             since,
             deadline,
             has_failed: false,
             is_error: false,
-        })
+        }
     }
 }
 
@@ -274,6 +284,21 @@ pub struct PendingRequest {
 }
 
 impl PendingRequest {
+    /// Starts the timer again, because the client has sent more of its request.
+    pub(crate) fn restart(&mut self) {
+        let (mut state, now) = (self.meters.lock(), Instant::now());
+        if let Some((meter, deadline)) = state
+            .placements
+            .get_mut(&self.key)
+            .zip(self.deadline.as_mut())
+        {
+            meter.deadlines.remove(deadline);
+            deadline.0 += now - self.since;
+            meter.deadlines.insert(*deadline);
+        }
+        self.since = now;
+    }
+
     /// Records that the response is a server error.
     pub const fn note_error(&mut self) {
         self.is_error = true;
@@ -330,6 +355,7 @@ mod tests {
                 host: HOST,
                 is_metered: true,
                 lists_unused,
+                turn_target: None,
             },
         )]
         .into()
@@ -392,5 +418,27 @@ mod tests {
         let rate = |after| meters.recent(key.0.job, now + Duration::from_secs(after));
         let rates = [10, 45, 61].map(|after| rate(after).map(|it| it.per_second));
         assert_eq!(rates, [Some(9.0), Some(2.0), None]);
+    }
+
+    #[test]
+    fn turns_are_counted_and_timed_only_with_a_target() {
+        use crate::turns::{
+            Sender::{Client, Server},
+            TurnCounter,
+        };
+        for (target, expected) in [(None, (3, 0, 0, 0)), (Some(HOUR), (0, 3, 2, 1))] {
+            let (meters, now, mut known) = (Meters::default(), Instant::now(), known(true));
+            known.values_mut().for_each(|it| it.turn_target = target);
+            meters.report(now, &known);
+            let turns =
+                TurnCounter::new(meters.open(endpoint(0).key(), (HOST, true), Purpose::Proxy));
+            for sender in [
+                Server, Client, Client, Server, Server, Client, Server, Client, Client,
+            ] {
+                turns.observe(sender);
+            }
+            let it = counts(&meters, now + 2 * HOUR);
+            assert_eq!((it.untimed, it.arrived, it.done, it.overdue), expected);
+        }
     }
 }

@@ -1,8 +1,8 @@
-//! Finds the requests in a connection without parsing it. A turn lasts from the client's bytes to the server's next ones.
+//! Finds the requests in a connection without parsing it. A turn lasts from the client's last byte to the server's next.
 
 use std::sync::{Mutex, PoisonError};
 
-use crate::meters::Counted;
+use crate::meters::{Counted, PendingRequest};
 
 /// The side of a connection that has sent bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,8 +14,8 @@ pub(crate) enum Sender {
 /// Counts the turns of one connection.
 pub(crate) struct TurnCounter {
     counted: Counted,
-    /// Whether the server has yet to answer.
-    open: Mutex<bool>,
+    /// Whether the server has yet to answer, and the timer of that request.
+    open: Mutex<(bool, Option<PendingRequest>)>,
 }
 
 impl TurnCounter {
@@ -28,9 +28,10 @@ impl TurnCounter {
 
     pub(crate) fn observe(&self, sender: Sender) {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if sender == Sender::Client && !*open {
-            self.counted.begin_turn();
+        match sender {
+            Sender::Server => *open = (false, None),
+            Sender::Client if open.0 => open.1.iter_mut().for_each(PendingRequest::restart),
+            Sender::Client => *open = (true, self.counted.begin_turn()),
         }
-        *open = sender == Sender::Client;
     }
 }

@@ -172,6 +172,7 @@ pub(super) async fn run(
         tokio::spawn(scrape(handle.clone(), executor.clone(), tell.clone())),
         tokio::spawn(check(handle.clone(), executor.clone(), tell)),
         tokio::spawn(watched),
+        tokio::spawn(cluster.clone().watch_backlogs()),
     ];
     let (audit_log, api) = (audit.clone(), local.api.clone());
     let users = Users::new(
@@ -319,7 +320,7 @@ impl Services {
         (listeners, users, doors): (Listeners, Users, Option<IngressListeners>),
         cluster: Cluster,
         calls: mpsc::Receiver<IncomingCall>,
-        looking: [JoinHandle<()>; 3],
+        looking: [JoinHandle<()>; 4],
     ) -> Self {
         let stop = CancellationToken::new();
         let (local, contents) = (cluster.local.clone(), cluster.contents.clone());

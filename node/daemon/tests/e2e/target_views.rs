@@ -191,3 +191,47 @@ async fn the_chart_of_a_service_under_stepped_load() {
     browser.picture(&path);
     browser.close();
 }
+
+#[tokio::test]
+async fn a_backlog_is_read_on_another_node_and_hidden_from_released_clients() {
+    let (world, text) = (
+        World::of(2).await,
+        r#"constraints = ["name=node-1"]
+
+[[job]]
+name = "worker"
+restart = "always"
+command = ["sleep", "1000"]
+count = "0..4"
+target = { backlog = 10, service = "web", command = ["echo", "20", "4"] }
+"#,
+    );
+    let path = file(&world, "1000", text);
+    world.cli(0, &["apply", "-f", &path]).await.ok();
+    prints(&world, 1, "ps", "backlog 8 of 10 per task, met").await;
+    assert!(
+        world
+            .cli(1, &["plan", "-f", &path])
+            .await
+            .ok()
+            .contains("nothing to do")
+    );
+    let job = world.cli(1, &words("inspect --json worker")).await.json();
+    assert_eq!(
+        [
+            &job["spec"]["count"],
+            &job["spec"]["target"],
+            &job["spec_additions"]["min_count"]
+        ],
+        [&json!("1..4"), &json!({}), &json!(0)]
+    );
+    file(&world, "1000", &text.replace("20", "denied"));
+    world.cli(0, &["apply", "-f", &path]).await.ok();
+    prints(
+        &world,
+        1,
+        "why worker",
+        "printed `denied 4` instead of a number",
+    )
+    .await;
+}

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_api::{JobCondition, JobHealth, JobSummary, TargetState};
+use starling_api::{JobCondition, JobHealth, JobSummary, TargetKind, TargetState, TargetView};
 use starling_engine::{Engine, Job, JobState, Task, TaskState};
 use starling_wire::job::Partition;
 use starling_wire::schedule::Overlap;
@@ -126,7 +126,9 @@ fn schedule(engine: &Engine, job: &Job, dates: Dates) -> Verdict {
 
 fn missed_target(summary: &JobSummary) -> Option<String> {
     let target = summary.target.as_ref();
-    let target = target.filter(|target| target.state == TargetState::NotMet)?;
+    // Without its backlog, a queue worker cannot grow.
+    let is_blind = |it: &TargetView| it.kind == Some(TargetKind::Backlog) && it.reason.is_some();
+    let target = target.filter(|target| target.state == TargetState::NotMet || is_blind(target))?;
     Some(match &target.reason {
         Some(reason) => format!("the target is not met: {reason}"),
         None => "the target is not met".to_owned(),
@@ -220,9 +222,7 @@ impl<'a> Tasks<'a> {
             TaskState::Starting => !task.leasing && !only_leases,
             _ => true,
         };
-        if spec.sizing.sleep_after_ms.is_some()
-            || versions().flat_map(Self::open).any(|it| is_active(it.1))
-        {
+        if spec.sizing.may_sleep() || versions().flat_map(Self::open).any(|it| is_active(it.1)) {
             return None;
         }
         let blocker = self.previous().and_then(|old| {
@@ -252,8 +252,7 @@ impl<'a> Tasks<'a> {
 
     /// Whether a missing replica was rescheduled, so that its clients notice the time that it takes to start.
     fn has_lost_replica(self) -> bool {
-        self.job.spec.sizing.sleep_after_ms.is_none()
-            && self.missing().any(|(_, task)| task.moves > 0)
+        !self.job.spec.sizing.may_sleep() && self.missing().any(|(_, task)| task.moves > 0)
     }
 
     fn impaired(self, ready: u32) -> JobCondition {

@@ -19,6 +19,7 @@ pub fn kind_and_value(target: PerformanceTarget) -> (TargetKind, f64) {
         PerformanceTarget::P95(micros) => (TargetKind::P95, micros as f64 / 1e3),
         PerformanceTarget::Rate(rate) => (TargetKind::Rate, rate as f64 / 1e3),
         PerformanceTarget::Finish(ms) => (TargetKind::Finish, ms as f64),
+        PerformanceTarget::Backlog(items) => (TargetKind::Backlog, items.into()),
         _ => (TargetKind::Other, 0.0),
     }
 }
@@ -31,9 +32,12 @@ fn rounded(value: f64) -> f64 {
 
 /// Converts a measured value to the API's unit.
 fn measured(job: &Job, value: Option<f64>) -> Option<f64> {
-    let is_rate = matches!(job.spec.sizing.target?, PerformanceTarget::Rate(_));
+    let is_count = matches!(
+        job.spec.sizing.target?,
+        PerformanceTarget::Rate(_) | PerformanceTarget::Backlog(_)
+    );
     let value = value.filter(|value| value.is_finite())?;
-    Some(rounded(if is_rate { value } else { value * 1e3 }))
+    Some(rounded(if is_count { value } else { value * 1e3 }))
 }
 
 const fn state(state: sizing::TargetState) -> TargetState {

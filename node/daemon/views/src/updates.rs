@@ -70,6 +70,9 @@ pub(crate) fn waits_for(engine: &Engine, job: &Job) -> Option<String> {
     if job.is_scaled_to_zero() {
         return Some("`starling start`; the service is scaled to 0".to_owned());
     }
+    if job.is_asleep() && job.spec.sizing.has_backlog() {
+        return Some("an item in its queue".to_owned());
+    }
     if job.is_asleep() {
         return Some("a connection; the service is asleep".to_owned());
     }

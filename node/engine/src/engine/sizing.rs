@@ -32,8 +32,11 @@ impl Engine {
 
     pub(super) fn sizing_input(&mut self, input: SizingInput, now: Time, fx: &mut Effects) {
         let (was_touched, reserved) = (self.touched, self.host.requested());
-        let (_, host, mut ctx) = self.split(now, fx);
+        let (owner, host, mut ctx) = self.split(now, fx);
         match input {
+            SizingInput::Backlog(job, items) => {
+                owner.on_backlog(job, items, &ctx);
+            }
             SizingInput::Usage(usage) => host.on_usage(usage, &mut ctx),
             SizingInput::Traffic(traffic) => host.forward_traffic(traffic, &mut ctx),
             SizingInput::Calibration(time) => self.learn_calibration(time, now),

@@ -170,7 +170,7 @@ impl Host {
             .memory
             .map_or(size.memory, |range| range.limit(suggested.memory));
         if let Some(range) = sizing.cpu {
-            wanted.cpu = range.limit(match sizing.target {
+            wanted.cpu = range.limit(match sizing.cpu_target() {
                 None => suggested.cpu,
                 Some(PerformanceTarget::Finish(ms)) => {
                     let elapsed = ctx

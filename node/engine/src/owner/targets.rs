@@ -5,6 +5,7 @@
 //! once, and shrinks nothing for a minute.
 
 mod apply;
+mod backlog;
 mod deadline;
 mod meters;
 mod record;
@@ -48,6 +49,7 @@ struct Supervision {
     record: Record,
     /// The controller of a `p95` or `rate` target.
     scaler: Option<Scaler>,
+    backlog: backlog::Backlog,
     /// Since when the service is known to have been idle.
     idle_since: Option<Time>,
     /// When missing reports are recorded as the reason why nothing is given back. It is repeated every hour.
@@ -117,6 +119,7 @@ impl Supervision {
     /// Nothing is given back until the load has been seen for the whole hold time again.
     fn interrupt(&mut self) {
         self.idle_since = None;
+        self.backlog.controller.interrupt();
         if let Some(scaler) = &mut self.scaler {
             scaler.interrupt();
         }

@@ -59,6 +59,7 @@ pub(crate) fn digest(spec: &JobSpec) -> Fingerprint {
         shape.cpu = spec.sizing.cpu.map(|_| AUTO_CPU);
         shape.memory = spec.sizing.memory.map(|_| AUTO_MEMORY);
         shape.file.clone_from(&spec.sizing.file);
+        shape.source.clone_from(&spec.sizing.source);
         // Distinguishes the job from one without sizing settings.
         shape.pinned = Some(0);
         fixed.count = 0;

@@ -138,7 +138,7 @@ pub(crate) fn estimate(
         a.0.total_cmp(&b.0)
             .then(a.1.load.free.cpu.cmp(&b.1.load.free.cpu))
     })?;
-    let column = match sizing.target {
+    let column = match sizing.cpu_target() {
         None => SizeColumn::Cpu,
         Some(PerformanceTarget::Finish(_)) => SizeColumn::Work,
         Some(_) => SizeColumn::Need,
@@ -153,7 +153,7 @@ pub(crate) fn estimate(
         .map_or(spec.need.cpu, |it| it.limit(capacity.cpu));
     let mut count = spec.count;
     let typical = hosts.iter().map(|(speed, _)| speed).sum::<f64>() / hosts.len() as f64;
-    let cpu = known.and_then(|(mean, variance, _)| match sizing.target {
+    let cpu = known.and_then(|(mean, variance, _)| match sizing.cpu_target() {
         None => Some(libm::exp(mean)),
         // It is enough for a large input on a typical node, because shrinking is always possible.
         Some(PerformanceTarget::Finish(ms)) => Some(curve?.first_size(

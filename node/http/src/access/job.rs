@@ -60,7 +60,7 @@ fn may_publish(user: &UserView, host: &str) -> bool {
 #[rustfmt::skip]
 fn job_rules(user: &UserView, spec: &JobSpec) -> Vec<Rule> {
     let JobSpec {
-        container, vm, user: run_as, services, sharing, routes,
+        container, vm, user: run_as, services, sharing, routes, sizing,
         // Checked by the callers.
         name: _, project: _, publish: _, replaces: _, pipeline: _, volumes: _, group: _,
         // These affect only the job or its project, or are limited by quotas.
@@ -68,7 +68,7 @@ fn job_rules(user: &UserView, spec: &JobSpec) -> Vec<Rule> {
         constraints: _, restart: _, attempts: _, grace_ms: _, timeout_ms: _, partition: _, reconcile: _,
         replace_after_ms: _, max_slowdown: _, progress: _, fence: _, attached: _, files: _, secrets: _, volume_copies: _,
         expose: _, proxy_protocol: _, collect: _, schedule: _, run_of: _, ready: _, health: _, update: _, after: _,
-        sizing: _, batch: _, items: _, key: _, original: _,
+        batch: _, items: _, key: _, original: _,
     } = spec;
     let is_process = container.is_none() && vm.is_none();
     let is_foreign = |name: &String| {
@@ -85,6 +85,8 @@ fn job_rules(user: &UserView, spec: &JobSpec) -> Vec<Rule> {
         ("services", services.iter().any(is_foreign), OtherNetworks),
         // It also keeps the other job off this job's nodes.
         ("apart", sharing.apart.iter().any(is_foreign), Privileged),
+        // It runs in another job, which may have permissions that the user lacks.
+        ("target.command", sizing.source.iter().any(|it| !it.command.is_empty()), Privileged),
         // The ingress node requests the URL, and returns the response to the client.
         ("routes.forward_auth", routes.iter().any(|route| route.options.forward_auth.is_some()), HostNetwork),
     ]

@@ -21,6 +21,7 @@ const KINDS = {
   p95: ["p95 latency", latency],
   rate: ["Rate", (rate) => `${number(rate)}/s`],
   finish: ["Expected duration", span],
+  backlog: ["Backlog per task", number],
 };
 
 /** Summarizes a target, such as "p95 143 ms of 200 ms, met". */

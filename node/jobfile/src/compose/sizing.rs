@@ -1,9 +1,9 @@
 //! The extension keys for performance targets, ranges and sleep.
 
-use starling_api::{ApiError, JobRequest, Quantity, TaskCount};
+use starling_api::{ApiError, JobRequest, Quantity, TargetRequest, TaskCount};
 
 use super::problems::Problems;
-use super::read::{boolean, memory, options, scalar, unknown};
+use super::read::{boolean, memory, options, scalar, texts, unknown};
 use super::yaml::{Fault, Node, Value};
 
 /// Applies a service's extension keys. They override the standard keys, which other tools read instead.
@@ -19,13 +19,16 @@ fn extension(job: &mut JobRequest, key: &str, node: &Node) -> Result<(), Fault> 
     let invalid = |error: ApiError| Fault::new(node.line, error.to_string());
     match key {
         "x-target" => {
-            let pairs = options(node, "`x-target`")?;
-            let pairs = pairs.map(|(key, node)| Ok(format!("{}={}", key.text, scalar(node)?)));
-            let [pair] = &pairs.collect::<Result<Vec<_>, Fault>>()?[..] else {
-                let text = "`x-target` requires one of `p95`, `rate` and `finish`";
-                return Err(Fault::new(node.line, text));
-            };
-            job.target = Some(pair.parse().map_err(invalid)?);
+            let mut target = TargetRequest::default();
+            for (key, node) in options(node, "`x-target`")? {
+                match (&*key.text, &node.value) {
+                    ("routes", _) => target.routes = texts(node)?,
+                    ("command", Value::List(_)) => target.command = texts(node)?,
+                    (key, _) => target.set(key, &scalar(node)?).map_err(invalid)?,
+                }
+            }
+            starling_request::target_from_request(&target).map_err(invalid)?;
+            job.target = Some(target);
         }
         "x-count" => {
             let count: TaskCount = scalar(node)?.parse().map_err(invalid)?;

@@ -177,6 +177,7 @@ impl Options {
             Capability::ENDPOINTS,
             Capability::READINESS,
             Capability::DYNAMIC_PORTS,
+            Capability::TARGET_SOURCES,
         ];
         for (index, machine) in self.machines.iter_mut().enumerate() {
             let labels = capabilities.iter().map(|it| (it.label, it.value));
@@ -528,6 +529,7 @@ impl Running {
                         self.workload.idle_cpu * now.since(self.since).as_secs_f64();
                     instance.cpu = self.service.cpu(instance.key) + instance.idle_cpu;
                 }
+                Kind::Compute(_) if self.workload.queue == Some(0.0) => {}
                 Kind::Compute(program) => {
                     let passed = now.since(self.since.max(instance.ready)).as_secs_f64();
                     let cores = instance.cores.min(program.max_cores());
@@ -535,6 +537,7 @@ impl Running {
                     instance.done =
                         program.advance(instance.placement.1.index, instance.done, work);
                     instance.work += work;
+                    self.workload.queue = self.workload.queue.map(|items| (items - work).max(0.0));
                     instance.cpu += cores * passed;
                     instance.lost += (1.0 - cores / program.max_cores()) * passed;
                 }

@@ -381,6 +381,9 @@ impl World {
 
     fn missing_data(&self, at: u32, job: &Job) -> Option<String> {
         let load = &self.loads.list[self.load_of(&job.spec)?];
+        if job.is_asleep() && load.workload.queue > Some(0.0) {
+            return Some("its queue has items".to_owned());
+        }
         let idle = job
             .spec
             .sizing

@@ -1,5 +1,6 @@
 //! Performance targets, right-sizing and sleep.
 
+mod backlog;
 mod deadlines;
 mod faults;
 mod invariants;

@@ -22,9 +22,9 @@ const SERIES: [(&str, &str, Value); 8] = [
     ),
     (
         "target_value",
-        "A job's target: seconds for p95 and finish, units per second for rate.",
+        "A job's target: seconds for p95 and finish, units per second for rate, items per task for backlog.",
         |job, _| match kind_and_value(job.spec.sizing.target?) {
-            (TargetKind::Rate, rate) => Some(rate),
+            (TargetKind::Rate | TargetKind::Backlog, count) => Some(count),
             (_, millis) => Some(millis / 1e3),
         },
     ),

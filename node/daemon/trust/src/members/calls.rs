@@ -60,6 +60,7 @@ fn rule(request: &PeerRequest) -> Rule {
         }
         Peer::Drain { .. } | Peer::Leave => Rule::Admin("drain other nodes"),
         Peer::Audit(_) => Rule::Admin("read the audit log"),
+        Peer::Backlog(..) => Rule::Admin("read a backlog on another node"),
         Peer::RemoveJob(_) => Rule::Admin("remove jobs"),
         Peer::Requirements | Peer::MissingPaths(_) => Rule::Admin("read the paths of other nodes"),
         Peer::ApiAddresses => Rule::Member,

@@ -26,7 +26,7 @@ fn right_sizes(meter: &UsageMeter, spec: &JobSpec) -> Vec<(SizeColumn, f64)> {
     let cpu = meter
         .sizer
         .suggestion()
-        .filter(|_| sizing.cpu.is_some() && sizing.target.is_none())
+        .filter(|_| sizing.cpu.is_some() && sizing.cpu_target().is_none())
         .map(|size| (SizeColumn::Cpu, libm::log(cores(size.cpu))));
     let memory = sizing
         .memory

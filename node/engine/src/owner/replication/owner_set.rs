@@ -351,11 +351,15 @@ fn needs_v9(spec: &JobSpec) -> bool {
 /// Whether a node's version understands what a job asks of its owners.
 pub(in crate::owner) fn can_own(spec: &JobSpec, node: &NodeId, ctx: &Ctx<'_>) -> bool {
     let fixed = ctx.gossip.member(node).and_then(|member| member.fixed);
-    // An older owner would miss the volumes of steps, and bind tasks to those with `scope=task`.
-    let knows_volumes = [Capability::TASK_GROUPS, Capability::MOUNT_OPTIONS]
-        .iter()
-        .flat_map(|it| spec.constraints.iter().find(|own| own.key == it.label))
-        .all(|needed| fixed.is_some_and(|fixed| needed.met_by(&fixed.labels)));
+    // An older owner would miss the volumes of steps, bind tasks to those with `scope=task`, and misread a target.
+    let has_capabilities = [
+        Capability::TASK_GROUPS,
+        Capability::MOUNT_OPTIONS,
+        Capability::TARGET_SOURCES,
+    ]
+    .iter()
+    .flat_map(|it| spec.constraints.iter().find(|own| own.key == it.label))
+    .all(|needed| fixed.is_some_and(|fixed| needed.met_by(&fixed.labels)));
     let fixed = |knows: fn(&NodeStatic) -> bool| fixed.is_some_and(knows);
     (spec.schedule.is_none() || fixed(knows_v2))
         && (spec.replaces.is_none() || fixed(knows_v3))
@@ -364,7 +368,7 @@ pub(in crate::owner) fn can_own(spec: &JobSpec, node: &NodeId, ctx: &Ctx<'_>) ->
         && (!needs_v4(spec) || fixed(knows_v4))
         && (!spec.schedule.as_deref().is_some_and(has_open_step) || fixed(knows_v7))
         && (spec.version().is_none() || fixed(knows_v11))
-        && knows_volumes
+        && has_capabilities
 }
 
 /// The eligible owners, best first. The owners of other sites must reach the successor, so one public node comes first.

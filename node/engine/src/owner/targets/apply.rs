@@ -126,7 +126,12 @@ impl Owner {
         }
         self.targets.jobs.insert(id, supervision);
         // A sleeping service needs no timer once its chart shows that.
-        if sample.tasks > 0 || !self.jobs.get(&id).is_some_and(Job::is_asleep) {
+        if sample.tasks > 0
+            || !self
+                .jobs
+                .get(&id)
+                .is_some_and(|job| job.is_asleep() && !job.spec.sizing.has_backlog())
+        {
             self.watch_target(id, ctx);
         }
     }
@@ -146,6 +151,8 @@ impl Owner {
             let is_within_quota = self.placer().is_within_quota(id, ctx);
             supervision.check_deadline(self.jobs.get(&id)?, is_within_quota, sample, ctx);
             self.move_stragglers(id, supervision, ctx);
+        } else if let Some(PerformanceTarget::Backlog(per_task)) = job.spec.sizing.target {
+            self.control_backlog((id, per_task), supervision, is_complete, sample, ctx);
         } else {
             self.control_service(id, supervision, is_complete, sample, ctx);
         }
@@ -178,6 +185,7 @@ impl Owner {
         };
         let supervision = self.targets.of(job);
         supervision.idle_since = None;
+        supervision.backlog.controller.interrupt();
         if job.is_asleep() {
             let count = job.awake_count();
             supervision.record.announce(

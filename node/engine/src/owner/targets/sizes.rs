@@ -86,7 +86,7 @@ pub(in crate::owner) fn choose_first_size(
         Some(known) => (known.size, known.count),
         None => (least, spec.count),
     };
-    if sizing.target.is_some() && size.cpu == least.cpu {
+    if sizing.cpu_target().is_some() && size.cpu == least.cpu {
         size.cpu = blind_size(spec, ctx);
     }
     if let Some(old) = spec.replaces.and_then(|id| jobs.get(&id)) {
@@ -166,7 +166,7 @@ fn log_sizes(job: &Job, supervision: &mut Supervision, now: Time) {
         supervision.logged = (tasks, total);
         return;
     } else if before.cpu.abs_diff(total.cpu) > before.cpu / 5 {
-        let reason = if job.spec.sizing.target.is_some() {
+        let reason = if job.spec.sizing.cpu_target().is_some() {
             "by their progress"
         } else {
             "by their peak use"

@@ -356,7 +356,7 @@ impl Owner {
         // During an update two versions do the work of one.
         let versions: Vec<&Job> = self.jobs.values().filter(is_match).collect();
         let newest = versions.iter().max_by_key(|job| job.version_key())?;
-        if newest.spec.sizing.sleep_after_ms.is_some() {
+        if newest.spec.sizing.may_sleep() {
             ctx.send(ctx.me, SizingMessage::Wake(newest.id).into());
         }
         if newest.wanted() == 0 && !newest.spec.batch.offers {

@@ -95,6 +95,9 @@ pub(super) const FEATURES: &[Feature] = &[
     row(UPDATED, 20, "stop-first"),
     row(UPDATED, 20, "max-unavailable=0..2"),
     row(Kind::Setting("web"), 60, "sleep=10..40"),
+    row(Kind::Setting("web"), 30, "clients=1..6"),
+    row(Kind::Setting("worker"), 60, "backlog=1..60"),
+    row(BATCH, 25, "noisy"),
     row(BATCH, 35, "max-parallel=2..6"),
     row(BATCH, 50, "flaky"),
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use starling_placement::Priority;
 use starling_wire::after::{After, Condition};
 use starling_wire::job::{Partition, Reconcile};
-use starling_wire::sizing::{Bounds, PerformanceTarget};
+use starling_wire::sizing::{Bounds, PerformanceTarget, TargetSource};
 use starling_wire::update::Order;
 use starling_wire::{
     CopyPolicy, Digest, JobFile, JobSpec, Readiness, Restart, Schedule, Sizing, Update,
@@ -73,7 +73,7 @@ pub(super) fn readiness(millis: Option<u32>) -> Box<Readiness> {
     })
 }
 
-/// The behaviour of a job that has a target.
+/// The behaviour of a job that has a target or is noisy.
 pub(super) fn workload(step: &Step) -> Option<Workload> {
     let mut workload = match &*step.verb {
         "web" => {
@@ -89,10 +89,24 @@ pub(super) fn workload(step: &Step) -> Option<Workload> {
             ..Program::linear(0.9, f64::INFINITY)
         }),
         "deadline" => Workload::compute(Program::linear(0.9, step.duration().as_secs_f64())),
+        "batch" if step.has("noisy") && !step.has("flaky") && !step.has("max-slowdown") => {
+            let cores = f64::from(step.number("cpu")) / 1e3;
+            Workload::compute(Program::linear(
+                cores,
+                cores * step.duration().as_secs_f64(),
+            ))
+        }
         _ => return None,
     };
     // Otherwise every machine would act as if it were full, and exceed the limit.
     workload.can_burst = step.has("max-slowdown");
+    workload.clients = if step.has("sleep") {
+        0
+    } else {
+        step.number("clients") as usize
+    };
+    (workload.is_noisy, workload.input_rate) = (step.has("noisy"), 1e6);
+    workload.queue = step.get("backlog").map(f64::from);
     Some(workload)
 }
 
@@ -160,6 +174,17 @@ fn sizing(step: &Step) -> Sizing {
         "worker" => PerformanceTarget::Rate(u64::from(step.number("rate")) * 1_000),
         _ => PerformanceTarget::Finish(60_000),
     });
+    if step.has("backlog") {
+        (sizing.target, sizing.count) = (
+            Some(PerformanceTarget::Backlog(10)),
+            Some(Bounds::new(0, Some(3))),
+        );
+        sizing.source = Some(Box::new(TargetSource {
+            service: "queue".into(),
+            command: vec!["length".into()],
+            ..TargetSource::default()
+        }));
+    }
     sizing
 }
 

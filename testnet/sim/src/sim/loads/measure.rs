@@ -135,6 +135,38 @@ impl World {
             self.report_traffic(ingress);
             self.wake_services(ingress);
         }
+        self.report_backlogs();
+    }
+
+    /// Gives acting owners the lengths of their jobs' queues.
+    fn report_backlogs(&mut self) {
+        if self.loads.list.iter().all(|it| it.workload.queue.is_none()) {
+            return;
+        }
+        let mut readings = Vec::new();
+        for (at, machine) in (0..)
+            .zip(&self.machines)
+            .filter(|it| self.is_reporting(it.0))
+        {
+            let jobs = machine
+                .engine
+                .iter()
+                .flat_map(|it| it.jobs())
+                .filter(|job| job.actor == machine.node && !job.state.is_over());
+            readings.extend(jobs.filter_map(|job| {
+                Some((
+                    at,
+                    job.id,
+                    self.loads.list[self.load_of(&job.spec)?].workload.queue?,
+                ))
+            }));
+        }
+        for (at, job, items) in readings {
+            self.feed(
+                at,
+                Input::Sizing(SizingInput::Backlog(job, Ok(items.ceil() as u32))),
+            );
+        }
     }
 
     fn is_awake(&self, at: u32) -> bool {
