@@ -10,6 +10,7 @@ use starling_placement::Priority;
 use starling_placement::preempt::Cost;
 use starling_placement::select::Purpose;
 use starling_wire::sharing::{HoldMode, SharingMessage};
+use starling_wire::update::Order;
 use starling_wire::{Epoch, JobId, NodeId, TaskId, Time};
 
 use super::explain::describe_capacity;
@@ -172,6 +173,28 @@ fn may_preempt(job: &Job) -> bool {
     job.spec.priority() > lowest
 }
 
+/// Whether an update will get its capacity by stopping an old task, while other replicas serve.
+fn can_stop_first(job: &Job, jobs: &Jobs) -> bool {
+    let Some(old) = job
+        .spec
+        .replaces
+        .filter(|_| job.is_updating() && !job.update.paused)
+        .and_then(|id| jobs.get(&id))
+    else {
+        return false;
+    };
+    let update = job.spec.update.as_deref().cloned().unwrap_or_default();
+    let placed = || old.placed().chain(job.placed());
+    let ready = placed()
+        .filter(|(_, task)| task.ready_since.is_some())
+        .count();
+    let is_stopping = old.placed().any(|(_, task)| task.leaves_at.is_some());
+    update.order == Order::Automatic
+        && placed().count() >= job.wanted() as usize
+        && job.wanted() > update.at_once
+        && (is_stopping || ready > update.at_once as usize)
+}
+
 impl Placer<'_> {
     /// Number of a job's waiting tasks for which nothing is being preempted.
     pub(super) fn uncovered(&self, job: JobId, ctx: &Ctx<'_>) -> u32 {
@@ -196,7 +219,11 @@ impl Placer<'_> {
 
     /// Asks what preemption would cost for a job that found no free capacity.
     pub(super) fn seek_victims(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
-        let Some(job) = self.jobs.get(&id).filter(|job| may_preempt(job)) else {
+        let Some(job) = self
+            .jobs
+            .get(&id)
+            .filter(|job| may_preempt(job) && !can_stop_first(job, self.jobs))
+        else {
             return;
         };
         let (tasks, last) = (

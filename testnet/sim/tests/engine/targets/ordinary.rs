@@ -181,3 +181,31 @@ fn a_service_that_transfers_data_stays_awake() {
         assert_eq!(count(&world), tasks);
     }
 }
+
+#[test]
+fn an_update_on_a_full_node_preempts_only_for_a_single_replica() {
+    for (replicas, preempted) in [(2, 0), (1, 1)] {
+        let (mut world, nodes) = cluster(1, 1);
+        let workload = Workload::compute(starling_sim::load::Program::linear(1.0, 1e6));
+        let mut batch = job_for(&mut world, "batch", workload, Sizing::default());
+        let mut web = job_for(
+            &mut world,
+            "web",
+            Workload::requests(APP, 0.0),
+            Sizing::default(),
+        );
+        (web.count, batch.count) = (replicas, 4 - replicas);
+        world.submit(nodes[0], batch).unwrap();
+        web.replaces = world.submit(nodes[0], web.clone()).ok();
+        world.run_for(MINUTE);
+        let next = world.submit(nodes[0], web).unwrap();
+        assert!(!world.run_until(3 * MINUTE, |it| count(it) == 0));
+        assert_eq!(
+            (
+                acting(&world, next).counts.running,
+                events(&world, EventKind::TaskPreempted)
+            ),
+            (replicas, preempted)
+        );
+    }
+}
