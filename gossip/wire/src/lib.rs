@@ -55,7 +55,8 @@ pub use starling_types::record::ContainerEngine;
 /// | 10 | the membership log ([`trust`]), workers, signed jobs, audit digests |
 /// | 11 | declarations of services and schedules, fetching before an update |
 /// | 12 | leases and votes for the homes of volumes |
-pub const PROTOCOL: u32 = 12;
+/// | 13 | capacity for sleeping services |
+pub const PROTOCOL: u32 = 13;
 
 /// The former name of [`replicas`].
 #[deprecated = "renamed to `replicas`"]

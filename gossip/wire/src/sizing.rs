@@ -4,8 +4,8 @@
 //! size of its tasks.
 
 use serde::{Deserialize, Serialize};
-use starling_placement::Resources;
 use starling_placement::sizing::{Latencies, RequestCounts};
+use starling_placement::{ClassId, Resources};
 use starling_spec::job::Epoch;
 pub use starling_spec::sizing::*;
 #[doc(hidden)]
@@ -195,6 +195,9 @@ pub enum SizingMessage {
     /// Asks the acting owner to start a sleeping service.
     #[serde(rename = "w")]
     Wake(JobId),
+    /// Asks the only possible host of a service that may sleep to keep the capacity for its class. Since protocol 13.
+    #[serde(rename = "k")]
+    Reserve(ClassId, Resources),
 }
 
 impl From<SizingMessage> for JobMessage {

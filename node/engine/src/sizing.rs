@@ -17,6 +17,9 @@ use starling_wire::{Epoch, JobId, NodeId, PerformanceTarget, Sizing, TaskId, Tim
 /// Interval at which a driver reports traffic and the usage of tasks with sizing settings.
 pub const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Interval at which the host of a sleeping service is asked to keep its capacity.
+pub(crate) const RESERVE_INTERVAL: Duration = Duration::from_secs(20);
+
 /// Whether the acting owner chooses the CPU of a job's tasks, because they serve its target together.
 pub(crate) const fn is_sized_by_owner(sizing: &Sizing) -> bool {
     matches!(

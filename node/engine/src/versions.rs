@@ -56,3 +56,8 @@ pub(crate) const fn knows_v11(fixed: &NodeStatic) -> bool {
 pub(crate) const fn knows_v12(fixed: &NodeStatic) -> bool {
     fixed.protocol >= 12
 }
+
+/// Whether a node supports version 13: capacity for sleeping services.
+pub(crate) const fn knows_v13(fixed: &NodeStatic) -> bool {
+    fixed.protocol >= 13
+}

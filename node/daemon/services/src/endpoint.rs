@@ -108,6 +108,9 @@ pub struct Sleeper {
     /// Number of task indices.
     pub(crate) count: u32,
     pub is_asleep: bool,
+    /// Whether a task has a node and has not crashed, so that a longer wait may succeed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_starting: bool,
 }
 
 impl Sleeper {

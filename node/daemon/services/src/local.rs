@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
-use starling_engine::{Engine, JobState};
+use starling_engine::{Engine, JobState, TaskState};
 use starling_exec::{TaskNetwork, shared_networks};
 use starling_peer::caller::Caller;
 use starling_wire::{Epoch, JobId, JobSpec, TaskId, Transport};
@@ -410,6 +410,9 @@ fn read_owned(engine: &Engine) -> EndpointSet {
             endpoint,
             count: job.tasks.len().try_into().unwrap_or(u32::MAX),
             is_asleep: job.is_asleep(),
+            is_starting: job.tasks.iter().any(|it| {
+                matches!(it.state, TaskState::Starting | TaskState::Running) && it.crash_streak == 0
+            }),
         }
     });
     EndpointSet {

@@ -45,6 +45,7 @@ mod tests {
         let mut seen = SeenPorts::default();
         let mut ports = |ready: &[LocatedEndpoint]| {
             let mut sleepers = [Sleeper {
+                is_starting: false,
                 endpoint: endpoint(0),
                 count: 1,
                 is_asleep: ready.is_empty(),

@@ -18,6 +18,8 @@ use crate::endpoint::Sleeper;
 
 /// Maximum time that a client waits for a service with `sleep_after`.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same while a task of the service is starting.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval between requests to wake a service, and the timeout of each.
 const WAKE_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest and the longest delay after a failed connection. A task without a readiness check refuses connections
@@ -116,6 +118,9 @@ impl<'a> Wait<'a> {
             self.wakers = wakers.collect();
         }
         let (deadline, error) = match self.held {
+            Some(_) if sleepers.iter().any(|it| it.is_starting) => {
+                (self.began + START_TIMEOUT, WaitError::NotWoken)
+            }
             Some(_) => (self.began + WAKE_TIMEOUT, WaitError::NotWoken),
             None => (self.began + self.timeout, WaitError::NotReady),
         };

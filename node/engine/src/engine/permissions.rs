@@ -191,6 +191,8 @@ impl<'a> Screen<'a> {
             SizingMessage::Traffic(_) | SizingMessage::Wake(_) => true,
             // The host compares the sender with the task's owner.
             SizingMessage::Resize { .. } => true,
+            // The host cannot verify a job of which it has no task.
+            SizingMessage::Reserve(..) => false,
             SizingMessage::Usage { job, items, .. } => {
                 let job = *job;
                 items.retain(|it| {

@@ -5,6 +5,7 @@
 
 mod classes;
 pub(super) mod meter;
+mod sleepers;
 mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,7 @@ pub(super) struct Sizer {
     forwarded: BTreeMap<(TaskId, Epoch), (RequestCounts, Time)>,
     /// The tasks that want more than they have. They get freed capacity before it is offered to others.
     starved: BTreeSet<TaskId>,
+    sleepers: sleepers::Sleepers,
     measured: Vec<SizeMeasurement>,
 }
 
@@ -146,8 +148,12 @@ impl Host {
             .held
             .get(&task)
             .filter(|held| *held.stage() == Stage::Running);
-        held.map(|held| self.capacity_for_growth(held.priority(), ctx))
-            .unwrap_or_default()
+        held.map(|held| {
+            let free = self.capacity_for_growth(held.priority(), ctx);
+            self.left_by_sleepers(held.demand().class, held.priority(), ctx)
+                .map_or(free, |left| smaller(&free, &left))
+        })
+        .unwrap_or_default()
     }
 
     /// Gives a task the size that its measurements and its ranges ask for. Returns whether its size has changed.

@@ -52,6 +52,8 @@ struct Supervision {
     backlog: backlog::Backlog,
     /// Since when the service is known to have been idle.
     idle_since: Option<Time>,
+    /// When its host is next asked to keep its capacity.
+    next_reserve: Time,
     /// When missing reports are recorded as the reason why nothing is given back. It is repeated every hour.
     explains_at: Option<Time>,
     /// The stragglers that were moved.

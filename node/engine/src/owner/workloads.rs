@@ -3,7 +3,7 @@
 mod each_node;
 mod gangs;
 pub(super) mod moves;
-mod prerequisites;
+pub(super) mod prerequisites;
 pub(super) mod rebalance;
 mod replica_limit;
 pub(super) mod reports;

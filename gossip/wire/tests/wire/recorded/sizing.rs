@@ -67,6 +67,15 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         sizing: Some(Box::new(replica)),
         ..copy()
     }];
+    let (mut untimed, mut sourced) = (counts, sizing(PerformanceTarget::Backlog(10)));
+    (untimed.errors, untimed.untimed) = (1, 5);
+    sourced.source = Some(Box::new(starling_wire::sizing::TargetSource {
+        by_name: true,
+        routes: vec!["/api".into()],
+        service: "redis".into(),
+        command: vec!["llen".into()],
+        metric: Some(starling_wire::Metric::default()),
+    }));
     let all = [
         (
             "traffic",
@@ -94,6 +103,17 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
             M::Settings(job, sizing(PerformanceTarget::Finish(7_200_000))),
         ),
         ("wake", M::Wake(job)),
+        ("reserve", M::Reserve(starling_placement::ClassId(7), size)),
+        (
+            "traffic-untimed",
+            M::Traffic(vec![Traffic::new(
+                task(1),
+                7,
+                untimed,
+                Latencies::default(),
+            )]),
+        ),
+        ("sizing-source", M::Settings(job, sourced)),
     ];
     let others = [
         ("claim-sized", claim_of(sized)),

@@ -58,7 +58,7 @@ impl Host {
         let load = self.load_for(owner, demand.terms.priority, ctx);
         let reason = match &admission {
             Admission::Reject(rejection) if sends_terms(demand, &owner, ctx) => {
-                self.explain(*rejection, &demand.terms)
+                self.explain(*rejection, demand, ctx)
             }
             _ => None,
         };
@@ -78,7 +78,8 @@ impl Host {
     }
 
     /// Describes a rejection whose reason the load does not show.
-    fn explain(&self, rejection: Rejection, terms: &Terms) -> Option<String> {
+    fn explain(&self, rejection: Rejection, demand: &Demand<'_>, ctx: &Ctx<'_>) -> Option<String> {
+        let terms = &demand.terms;
         let hold = self.scheduler.holds.barring(terms.priority, true).next();
         Some(match (rejection, hold) {
             (Rejection::Near, _) => format!("the task must run near {}", terms.near.join(" and ")),
@@ -90,6 +91,14 @@ impl Host {
                     "the task must run apart from {}",
                     self.neighbours().find(conflicts)?.name
                 )
+            }
+            (Rejection::Capacity, _)
+                if self.tasks_beside_sleepers(demand, 1, ctx) == 0
+                    && demand
+                        .resources
+                        .fits(&self.free(&ctx.gossip.my_fixed().capacity)) =>
+            {
+                "its capacity is kept for a sleeping service".to_owned()
             }
             (Rejection::Capacity, _) if self.scheduler.is_contested(terms.priority) => {
                 "several projects wait for its capacity, which goes to the lowest share".to_owned()
@@ -106,6 +115,11 @@ impl Host {
             }
             _ => return None,
         })
+    }
+
+    fn tasks_beside_sleepers(&self, demand: &Demand<'_>, most: u32, ctx: &Ctx<'_>) -> u32 {
+        self.left_by_sleepers(demand.class, demand.terms.priority, ctx)
+            .map_or(most, |left| left.room_for(&demand.resources, most))
     }
 
     /// The terms of the jobs that have an unfinished task here.
@@ -149,7 +163,7 @@ impl Host {
         state.items = &free.items;
         state.neighbours = &neighbours;
         state.labels = &ctx.gossip.my_fixed().labels;
-        state.max_tasks = max_tasks;
+        state.max_tasks = self.tasks_beside_sleepers(demand, max_tasks, ctx);
         state.draining = !self.drain.accepts_tasks();
         state.volumes_available = spec.is_none_or(|spec| {
             ctx.volumes.elsewhere(spec, ctx.me).is_none()

@@ -9,6 +9,7 @@ use starling_wire::sizing::{SizingMessage, UsageReport};
 use starling_wire::{JobId, NodeId, PerformanceTarget, TaskId, Time};
 
 use super::deadline::plan_restarts;
+use super::sleep::only_host;
 use super::{Supervision, is_supervised};
 use crate::context::Ctx;
 use crate::demand::least_need_of;
@@ -125,13 +126,11 @@ impl Owner {
             supervision.record.add_sample(sample);
         }
         self.targets.jobs.insert(id, supervision);
-        // A sleeping service needs no timer once its chart shows that.
-        if sample.tasks > 0
-            || !self
-                .jobs
-                .get(&id)
-                .is_some_and(|job| job.is_asleep() && !job.spec.sizing.has_backlog())
-        {
+        // A sleeping service needs no timer once its chart shows that, unless it has a queue or capacity to keep.
+        let is_dormant = |job: &Job| {
+            job.is_asleep() && !job.spec.sizing.has_backlog() && only_host(job, ctx).is_none()
+        };
+        if sample.tasks > 0 || !self.jobs.get(&id).is_some_and(is_dormant) {
             self.watch_target(id, ctx);
         }
     }
@@ -146,6 +145,7 @@ impl Owner {
         self.enforce_count(id, ctx);
         self.halt_drained(id, &supervision.meters, ctx);
         let job = self.jobs.get(&id)?;
+        supervision.reserve(job, ctx);
         let is_complete = supervision.may_give_back(job, ctx) && !self.is_changing_version(job);
         if let Some(PerformanceTarget::Finish(_)) = job.spec.sizing.target {
             let is_within_quota = self.placer().is_within_quota(id, ctx);

@@ -2,11 +2,18 @@
 
 use std::time::Duration;
 
-use starling_wire::Time;
+use starling_placement::Priority;
+use starling_wire::sizing::SizingMessage;
+use starling_wire::{NodeId, Time};
 
 use super::Supervision;
 use super::meters::Rates;
+use crate::context::Ctx;
+use crate::demand::least_need_of;
 use crate::job::Job;
+use crate::sizing::RESERVE_INTERVAL;
+use crate::sizing::estimate::possible_hosts;
+use crate::versions::knows_v13;
 
 /// A service whose tasks together use this many cores is busy, also without connections.
 const BUSY: f64 = 0.05;
@@ -20,7 +27,46 @@ impl Rates {
     }
 }
 
+/// The host of a service that may sleep, if a volume or a constraint leaves it no other.
+pub(super) fn only_host(job: &Job, ctx: &Ctx<'_>) -> Option<NodeId> {
+    if !job.spec.sizing.may_sleep()
+        || job.is_scaled_to_zero()
+        || job.spec.priority() != Priority::Service
+    {
+        return None;
+    }
+    job.spec
+        .binding_volumes()
+        .find_map(|it| ctx.volumes.home(it))
+        .or_else(|| {
+            let mut hosts = possible_hosts(&job.spec, ctx.gossip);
+            hosts
+                .next()
+                .filter(|_| hosts.next().is_none())
+                .map(|it| it.node)
+        })
+}
+
 impl Supervision {
+    /// Asks that host to keep the capacity with which the service wakes.
+    pub(super) fn reserve(&mut self, job: &Job, ctx: &mut Ctx<'_>) -> Option<()> {
+        if ctx.now < self.next_reserve
+            || !ctx.is_admin(&ctx.me)
+            || (job.counts.running == 0 && !job.is_asleep())
+        {
+            return None;
+        }
+        self.next_reserve = ctx.now + RESERVE_INTERVAL;
+        let host = only_host(job, ctx).filter(|it| ctx.is_alive(it))?;
+        ctx.gossip.member(&host)?.fixed.filter(|it| knows_v13(it))?;
+        let need = least_need_of(&job.spec);
+        ctx.send(
+            host,
+            SizingMessage::Reserve(need.class, need.resources).into(),
+        );
+        Some(())
+    }
+
     /// The service's `sleep_after`, once it has been idle for that long.
     pub(super) fn idle_for(&mut self, job: &Job, may_sleep: bool, now: Time) -> Option<Duration> {
         let (after, meters) = (job.spec.sizing.sleep_after_ms?, &self.meters);

@@ -28,6 +28,35 @@ const MAX_ASKED: usize = 64;
 /// Maximum wait for reachable owners to store the release. A stalled disk must not keep the job from starting.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The job in a query that only wakes services, and needs no answer.
+const NO_JOB: JobId = JobId(0);
+
+/// Wakes the services near which a blocked job must run. `turn` counts its attempts.
+pub(in crate::owner) fn wake_neighbours(spec: &JobSpec, turn: u32, ctx: &mut Ctx<'_>) {
+    for name in spec.sharing.near.iter().map(|it| spec.resolve_name(it)) {
+        let (project, name) = name.rsplit_once('/').unwrap_or(("", &name));
+        for node in ctx
+            .members_in_turn(knows_v4, MAX_ASKED, turn)
+            .into_iter()
+            .chain([ctx.me])
+        {
+            let items = vec![After {
+                name: name.to_owned(),
+                condition: Condition::Started,
+            }];
+            ctx.send(
+                node,
+                JobMessage::Await {
+                    job: NO_JOB,
+                    project: project.to_owned(),
+                    items,
+                    pinned: BTreeMap::new(),
+                },
+            );
+        }
+    }
+}
+
 /// The state of a job's conditions.
 #[derive(Debug, Default)]
 pub(super) struct Prerequisites {
@@ -296,7 +325,7 @@ impl Owner {
         let known = known
             .filter_map(|(place, after)| Some((place, self.holds(project, after, pinned, ctx)?)));
         let answers: Vec<(u32, bool)> = known.collect();
-        if answers.is_empty() {
+        if answers.is_empty() || job == NO_JOB {
             return;
         }
         let names = items.iter().take(MAX_AFTER).map(|after| &after.name);

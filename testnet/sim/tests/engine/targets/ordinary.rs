@@ -209,3 +209,48 @@ fn an_update_on_a_full_node_preempts_only_for_a_single_replica() {
         );
     }
 }
+
+#[test]
+fn a_sleeper_wakes_the_service_near_which_it_runs() {
+    let (mut world, nodes) = cluster(3, 1);
+    for (at, name, near) in [(1, "db", None), (2, "web", Some("db".to_owned()))] {
+        let mut spec = job_for(&mut world, name, Workload::requests(APP, 0.0), sleeping());
+        spec.sharing.near.extend(near);
+        world.submit(nodes[at], spec).unwrap();
+    }
+    world.run_for(6 * MINUTE);
+    assert_eq!(count(&world) + sizes(&world, "db").len(), 0);
+    world.request("web");
+    assert!(world.run_until(20 * SECOND, |it| count(it) == 1));
+}
+
+#[test]
+fn the_capacity_of_a_pinned_sleeper_is_lent_only_to_batch_tasks() {
+    let (mut world, nodes) = cluster(1, 1);
+    let web = serve(&mut world, nodes[0], sleeping(), 0.0);
+    world.run_for(10 * MINUTE);
+    for (name, work) in [("service", f64::INFINITY), ("batch", 1e6)] {
+        let workload = Workload::compute(starling_sim::load::Program::linear(1.0, work));
+        let mut spec = job_for(&mut world, name, workload, Sizing::default());
+        spec.count = 4;
+        world.submit(nodes[0], spec).unwrap();
+    }
+    let counts = |world: &mut World| {
+        world.run_for(2 * MINUTE);
+        ["web", "service", "batch"].map(|it| sizes(world, it).len())
+    };
+    assert_eq!(counts(&mut world), [0, 3, 1]);
+    let starts = world.load("batch").starts;
+    assert_eq!(
+        (counts(&mut world), world.load("batch").starts),
+        ([0, 3, 1], starts)
+    );
+    world.request("web");
+    assert_eq!(counts(&mut world), [1, 3, 0]);
+    command(
+        &mut world,
+        web,
+        Command::Stop(starling_engine::Target::Job(web)),
+    );
+    assert_eq!(counts(&mut world), [0, 4, 0]);
+}

@@ -16,6 +16,7 @@ use crate::owner::scheduler::Placer;
 use crate::owner::scheduler::claim::ClaimSource;
 use crate::owner::scheduler::explain::{self, describe_capacity, explain};
 use crate::owner::timers::Timer;
+use crate::owner::workloads::prerequisites::wake_neighbours;
 use crate::owner::zones::is_spread;
 
 /// Number of waitlists to join for each unplaced task.
@@ -172,6 +173,9 @@ impl Placer<'_> {
             blocked.count,
             ctx,
         );
+        if let Some(job) = self.jobs.get(&key.job) {
+            wake_neighbours(&job.spec, u32::try_from(blocked.count).unwrap_or(0), ctx);
+        }
         // A job that could start on a slower node preempts nothing.
         if round.delayed_until.is_none() {
             self.seek_victims(key.job, ctx);
