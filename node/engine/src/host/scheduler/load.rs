@@ -163,6 +163,7 @@ impl Host {
         state.items = &free.items;
         state.neighbours = &neighbours;
         state.labels = &ctx.gossip.my_fixed().labels;
+        let max_tasks = self.gradual_starts(demand, free.resources.memory, max_tasks, ctx);
         state.max_tasks = self.tasks_beside_sleepers(demand, max_tasks, ctx);
         state.draining = !self.drain.accepts_tasks();
         state.volumes_available = spec.is_none_or(|spec| {

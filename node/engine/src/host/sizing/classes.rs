@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use starling_placement::sizing::{ScaleUp, cores};
+use starling_wire::sizing::AUTO_MEMORY;
 use starling_wire::{JobSpec, Outcome, PerformanceTarget, TaskId, Time};
 
 use super::meter::UsageMeter;
 use crate::context::Ctx;
+use crate::demand::Demand;
 use crate::host::Host;
 use crate::host::monitor::progress::is_service;
 use crate::host::placements::Stage;
@@ -18,6 +20,9 @@ const MAX_INTERVAL: Duration = Duration::from_secs(1_800);
 
 /// A task that ran out of memory is assumed to need this many times its peak.
 const KILLED_FACTOR: f64 = 1.5;
+/// The time for which the first task of an unknown class runs alone, and the time in which a task reaches its size.
+const FIRST_TASK_LEAD: Duration = Duration::from_secs(5);
+const GROWTH_TIME: Duration = Duration::from_secs(30);
 
 /// The sizes that right-sizing suggests, as far as the job lets it choose them.
 #[allow(clippy::cast_precision_loss)]
@@ -36,6 +41,47 @@ fn right_sizes(meter: &UsageMeter, spec: &JobSpec) -> Vec<(SizeColumn, f64)> {
 }
 
 impl Host {
+    /// How many of `most` tasks may start with a guessed memory size. The first task of an unknown class runs alone for
+    /// a moment, and further ones are assumed to grow as large as it has.
+    pub(in crate::host) fn gradual_starts(
+        &self,
+        demand: &Demand<'_>,
+        free: u64,
+        most: u32,
+        ctx: &Ctx<'_>,
+    ) -> u32 {
+        if demand.resources.memory != AUTO_MEMORY.min {
+            return most;
+        }
+        let siblings = || {
+            self.held
+                .open()
+                .filter(|(_, it)| it.demand().class == demand.class)
+        };
+        let Some(spec) = siblings().find_map(|(task, _)| {
+            self.jobs
+                .spec(&task.job)
+                .filter(|it| it.sizing.memory.is_some())
+        }) else {
+            return most;
+        };
+        let typical = SizeColumn::Memory.typical(spec, ctx.gossip);
+        let is_unknown = typical.is_none() && ctx.knowledge.learned.timed(demand.class) == 0.0;
+        if is_unknown && siblings().all(|(_, it)| ctx.now < it.since + FIRST_TASK_LEAD) {
+            return 0;
+        }
+        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // The cast saturates.
+        let typical = (typical.unwrap_or(0.0) as u64).saturating_mul(1 << 20);
+        let expected = siblings()
+            .map(|(_, it)| it.demand().resources.memory)
+            .fold(typical.max(AUTO_MEMORY.min), u64::max);
+        let growing = siblings().filter(|(_, it)| ctx.now < it.since + GROWTH_TIME);
+        let left = growing.fold(free, |left, (_, it)| {
+            left.saturating_sub(expected - it.demand().resources.memory)
+        });
+        u32::try_from(left / expected).unwrap_or(u32::MAX).min(most)
+    }
+
     /// Learns from a running task, if that is due.
     pub(super) fn learn_from_running(&mut self, task: TaskId, spec: &JobSpec) {
         let Some(held) = self.held.get_mut(&task) else {

@@ -254,3 +254,17 @@ fn the_capacity_of_a_pinned_sleeper_is_lent_only_to_batch_tasks() {
     );
     assert_eq!(counts(&mut world), [0, 4, 0]);
 }
+
+#[test]
+fn an_unknown_class_does_not_overfill_the_memory_of_a_node() {
+    let (mut world, nodes) = cluster(1, 0);
+    let mut workload = Workload::compute(starling_sim::load::Program::linear(0.1, 2.0));
+    workload.memory = world.machines[&nodes[0]].fixed.capacity.memory / 3;
+    let mut sizing = Sizing::default();
+    sizing.memory = Some(starling_wire::sizing::AUTO_MEMORY);
+    let mut spec = job_for(&mut world, "convert", workload, sizing);
+    (spec.count, spec.need.cpu, spec.need.memory) = (6, 100, 0);
+    world.submit(nodes[0], spec).unwrap();
+    assert!(!world.run_until(100 * SECOND, |it| sizes(it, "convert").len() > 2));
+    assert_eq!(world.load("convert").finished.len(), 6);
+}
