@@ -35,6 +35,7 @@ impl NodeService {
             let mut warnings = warn::warnings(partition, job.owners.len(), copies);
             warnings.extend(starling_views::presence::offline_warning(engine, &job.spec));
             warnings.extend(warn::unenforced_memory_limit(engine, &job.spec));
+            warnings.extend(warn::ineffective_keys(engine, &job.spec));
             Some((job.wanted(), warnings))
         };
         let (tasks, warnings) = self

@@ -45,7 +45,68 @@ pub(crate) fn of_declared(engine: &Engine, spec: &JobSpec) -> Vec<String> {
         .unwrap_or_default();
     all.extend(starling_views::presence::offline_warning(engine, spec));
     all.extend(unenforced_memory_limit(engine, spec));
+    all.extend(ineffective_keys(engine, spec));
+    all.extend(unknown_neighbours(engine, spec));
     all
+}
+
+/// The warnings for keys that cannot have their usual effect.
+pub(crate) fn ineffective_keys(engine: &Engine, spec: &JobSpec) -> Vec<String> {
+    let (sizing, mut all) = (&spec.sizing, Vec::new());
+    let is_label = |key: &String| {
+        engine
+            .gossip()
+            .members()
+            .filter_map(|it| it.fixed)
+            .any(|it| it.labels.contains_key(key))
+    };
+    if let Some(key) = spec.sharing.spread.as_ref().filter(|it| !is_label(it)) {
+        all.push(format!(
+            "spread: no node has the label `{key}`; set it with `starling up --label {key}=VALUE`"
+        ));
+    }
+    if let Some(volume) = spec
+        .binding_volumes()
+        .next()
+        .filter(|_| sizing.count.is_some_and(|it| it.max > Some(1)))
+    {
+        all.push(format!(
+            "count: all tasks share the volume {volume}, so they can be added only on its node"
+        ));
+    }
+    if sizing.target.is_some() && sizing.cpu.is_none() && sizing.count.is_none() {
+        all.push("target: `cpu` and `count` are fixed, so the target is only measured; give one of them a range".to_owned());
+    }
+    all
+}
+
+/// The warnings for names in `near`, `apart` and `target` that belong to no declaration and to no job of this node.
+fn unknown_neighbours(engine: &Engine, spec: &JobSpec) -> Vec<String> {
+    let (near, apart) = (
+        spec.sharing.near.iter().map(|it| ("near", it)),
+        spec.sharing.apart.iter().map(|it| ("apart", it)),
+    );
+    let queue = spec
+        .sizing
+        .source
+        .iter()
+        .filter(|_| spec.sizing.has_backlog())
+        .map(|it| ("target.service", &it.service));
+    let unknown = near.chain(apart).chain(queue).filter_map(|(key, name)| {
+        let full = spec.resolve_name(name);
+        let (project, name) = full.rsplit_once('/').unwrap_or(("", &full));
+        let exists = engine
+            .declarations()
+            .service(&(project.to_owned(), name.to_owned()))
+            .is_some()
+            || engine
+                .jobs()
+                .any(|it| it.spec.project == project && it.spec.name == name);
+        (!exists).then(|| {
+            format!("{key}: no applied service or schedule is named {full}; check the name")
+        })
+    });
+    unknown.collect()
 }
 
 /// The warning for a job with a memory limit that could run on nodes that cannot enforce it.

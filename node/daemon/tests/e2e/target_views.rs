@@ -235,3 +235,21 @@ target = { backlog = 10, service = "web", command = ["echo", "20", "4"] }
     )
     .await;
 }
+
+#[tokio::test]
+async fn keys_without_an_effect_get_warnings() {
+    let world = World::of(1).await;
+    let path = file(
+        &world,
+        "1000",
+        "target = { p95 = '1s' }\ncpu = 0.1\nspread = 'rack'\napart = ['bd']\n",
+    );
+    let ran = world.cli(0, &["apply", "--detach", "-f", &path]).await;
+    for part in [
+        "only measured",
+        "no node has the label `rack`",
+        "is named shop/bd",
+    ] {
+        assert!(ran.err.contains(part), "{part}: {}", ran.err);
+    }
+}
