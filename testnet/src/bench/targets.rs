@@ -18,7 +18,7 @@ pub(crate) mod live;
 mod quasar;
 mod service;
 mod size;
-mod table;
+pub(crate) mod table;
 
 use std::io::Write as _;
 use std::ops::Range;
@@ -58,7 +58,7 @@ pub(crate) struct Args {
     /// The first seed
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u32,
-    /// Number of seeds to average; `faults` uses three times as many
+    /// Number of seeds to average, with 95% confidence intervals; `faults` uses three times as many
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     seeds: u32,
     /// Use other seeds and other parts of the data, for work on the controllers
@@ -102,6 +102,10 @@ enum Part {
     Steps,
     /// A p95 target while the load jumps from minute to minute
     Bursts,
+    /// A p95 target with 2 to 20 clients that each wait for their answer
+    Clients,
+    /// A p95 target with three requests a minute
+    Idle,
     /// A p95 target in the 30 minutes after a fault
     Faults,
     /// Deadlines of single tasks that scale up to 8 cores
@@ -217,6 +221,8 @@ fn measure(part: Part, args: &Args, data: Option<&Path>) -> Result<Table, Failur
         Part::Day => service::day(args, &loads()?),
         Part::Steps => service::steps(args),
         Part::Bursts => service::bursts(args, &loads()?),
+        Part::Clients => service::clients(args),
+        Part::Idle => service::idle(args),
         Part::Faults => service::faults(args),
         Part::Deadline => finish::deadlines(args, &curves()?),
         Part::Stragglers => finish::stragglers(args, &arrays()?),
@@ -232,7 +238,12 @@ fn measure(part: Part, args: &Args, data: Option<&Path>) -> Result<Table, Failur
         }
     };
     let mut table = table.map_err(Failure::Run)?;
-    if data.is_none() && !matches!(part, Part::Steps | Part::Faults | Part::Quasar) {
+    if data.is_none()
+        && !matches!(
+            part,
+            Part::Steps | Part::Clients | Part::Idle | Part::Faults | Part::Quasar
+        )
+    {
         table
             .notes
             .push("the inputs are generated: no measured data (--data)".to_owned());

@@ -1,6 +1,8 @@
 //! The baselines for a `p95` target. They run the simulator's request model without an engine, know the usual speed of
 //! each node, and place tasks on the fastest node with free capacity.
 
+mod tuned;
+
 use std::collections::VecDeque;
 
 use starling_sim::load::Service;
@@ -8,6 +10,8 @@ use starling_sim::load::Service;
 use super::cluster::START;
 use super::inputs::{interpolate, peak};
 use super::service::{Case, Fault, PEAK, Served, TICK, TICKS_PER_MINUTE};
+
+pub(super) use tuned::{tuned_hpa, tuned_knative};
 
 /// The least number of tasks.
 const MIN_TASKS: usize = 2;
@@ -133,7 +137,9 @@ pub(super) fn serve(case: &Case, policy: &mut dyn Policy) -> Served {
             let speed = replicas.speed(task.node);
             replicas.service.set(task.id, task.cores, speed);
         }
-        (replicas.service.rate, replicas.service.app.wait) = (*rate, case.wait(tick));
+        (replicas.service.rate, replicas.service.app.wait) =
+            (case.open_rate(*rate), case.wait(tick));
+        replicas.service.clients = case.clients(tick);
         replicas.service.advance(now + TICK);
         cores.push(replicas.tasks.iter().map(|task| task.cores).sum());
         if tick / TICKS_PER_MINUTE < case.judged_from {
@@ -147,11 +153,13 @@ pub(super) fn serve(case: &Case, policy: &mut dyn Policy) -> Served {
     }
 }
 
-/// Kubernetes' Horizontal Pod Autoscaler with tasks of one core, written from its documentation. It has the default
+/// Kubernetes' Horizontal Pod Autoscaler, written from its documentation. It has the default
 /// settings: a period of 15 s, a tolerance of 10%, growth by at most 100% or 4 tasks, and 5 minutes to scale in.
 pub(super) struct Hpa {
     utilisation: f64,
-    count: usize,
+    /// The cores of a task, at most one.
+    size: f64,
+    pub(super) count: usize,
     /// The start of the current period.
     since: f64,
     /// The CPU time of each task that was ready then.
@@ -163,9 +171,10 @@ pub(super) struct Hpa {
 impl Hpa {
     const PERIOD: f64 = 15.0;
 
-    pub(super) const fn new(utilisation: f64) -> Self {
+    pub(super) const fn new(utilisation: f64, size: f64) -> Self {
         Self {
             utilisation,
+            size,
             count: MIN_TASKS,
             since: 0.0,
             cpu: Vec::new(),
@@ -174,7 +183,8 @@ impl Hpa {
     }
 
     /// Applies the rule to the mean CPU use of the `measured` tasks.
-    fn scale(&mut self, used: f64, measured: usize) {
+    pub(super) fn scale(&mut self, used: f64, measured: usize) {
+        let used = used / self.size;
         let count = self.count as f64;
         let mut ratio = used / self.utilisation;
         if ratio > 1.0 {
@@ -203,7 +213,7 @@ impl Hpa {
 
 impl Policy for Hpa {
     fn step(&mut self, replicas: &mut Replicas<'_>) {
-        let (now, slots) = (replicas.now(), replicas.slots(1.0));
+        let (now, slots) = (replicas.now(), replicas.slots(self.size));
         if (now / Self::PERIOD).floor() > (self.since / Self::PERIOD).floor() {
             let ready = replicas.tasks.iter().filter(|task| task.ready <= now);
             let cpu: Vec<_> = ready
@@ -396,7 +406,7 @@ mod tests {
 
     #[test]
     fn hpa_limits_growth_tolerates_ten_percent_and_scales_in_after_five_minutes() {
-        let mut hpa = Hpa::new(0.125);
+        let mut hpa = Hpa::new(0.125, 1.0);
         hpa.scale(1.0, 2);
         assert_eq!(hpa.count, 6);
         hpa.scale(0.135, 6);

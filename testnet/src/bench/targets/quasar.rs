@@ -1,25 +1,30 @@
 //! The large experiment of Delimitrou and Kozyrakis, "Quasar", ASPLOS 2014: 1,200 jobs arrive one per second at 200
 //! machines of 14 types. The paper's programs are not available, so the jobs are generated.
 
+use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 
 use rand::RngExt;
 use rand_chacha::ChaCha12Rng;
+use starling_engine::Command;
 use starling_placement::Priority;
 use starling_placement::sizing::Bounds;
-use starling_sim::load::{App, Program, Workload};
+use starling_sim::load::{App, Minute, Program, Workload};
 use starling_testnet::truth::{Contention, Truth, log_normal};
 use starling_wire::{JobId, JobSpec};
 
 use super::Args;
+use super::autoscalers::Hpa;
 use super::cluster::{self, Cluster, seconds};
 use super::inputs::{log_uniform, random};
 use super::service::apps;
-use super::table::{Bound, STARLING, Table, Unit, mean, means, share};
+use super::table::{Bound, STARLING, Table, Unit, mean, share};
 
 /// The cores of each type of machine.
 const TYPES: [u32; 14] = [2, 4, 8, 16, 4, 8, 2, 8, 16, 4, 8, 4, 16, 8];
 const CLASSES: usize = 20;
+/// The classes of services, of batch jobs and of best-effort jobs.
+const CLASS_RANGES: [std::ops::Range<usize>; 3] = [0..6, 6..17, 17..CLASSES];
 const INGRESSES: usize = 2;
 /// The share of all cores that services, batch jobs and best-effort jobs need under an ideal allocation. The paper's
 /// workload then "uses almost all cores". At 1.25 times the ideal cost, the first two fill the cluster.
@@ -56,16 +61,33 @@ struct Job {
     ideal: f64,
     /// The factor by which a user misjudges that size.
     error: f64,
+    /// The bytes that it reads per second of work. They vary within a class as those of compressors do.
+    input_rate: f64,
 }
 
 #[derive(Clone, Copy, PartialEq)]
 enum Policy {
-    Targets,
+    Targets(Classes),
+    /// Like `Informed`, but HPA scales the services at 60% of their CPU.
+    Autoscaled,
     /// Batch jobs reserve 1.2 times the ideal size, and services the size for their peak.
     Informed,
     /// As the paper reports of a production cluster, 70% of the jobs reserve up to 10 times too much, and 20% up to 5
     /// times too little.
     Guessed,
+}
+
+/// The engines' knowledge of speeds and interference.
+#[derive(Clone, Copy, PartialEq)]
+enum Classes {
+    Given,
+    Learned,
+    Off,
+}
+
+/// The cores of a replica with a fixed reservation: at most `most`, and no more than its workers can use.
+fn replica_size(app: &App, most: f64) -> f64 {
+    most.min(app.workers as f64 * app.cpu / (app.cpu + app.wait))
 }
 
 struct Experiment {
@@ -145,7 +167,7 @@ impl Experiment {
 
     /// Draws a job that ideally needs `cores` on average. `kind` is an index into [`DEMAND`].
     fn job(&self, kind: usize, cores: f64, rng: &mut ChaCha12Rng) -> Job {
-        let class = rng.random_range(..CLASSES);
+        let class = rng.random_range(CLASS_RANGES[kind].clone());
         let capacity = |(platform, cpu): &(u16, u32)| {
             self.truth.alone(class as u16, *platform) * f64::from(*cpu) / 1e3
         };
@@ -157,7 +179,7 @@ impl Experiment {
                 let load = ((0.5625 + cores * speed).sqrt() - 0.75).powi(2);
                 let highest = load * (1.0 + SWING);
                 let total = (highest + 1.5 * highest.sqrt()) / speed;
-                let app = apps()[rng.random_range(..2_usize)].1;
+                let app = apps()[class % 3].1;
                 let (rate, tasks) = (load / app.cpu, (total / MAX_CORES.1).ceil().max(2.0));
                 (Role::Service(app, rate, rng.random()), tasks, total)
             }
@@ -179,6 +201,7 @@ impl Experiment {
             role,
             tasks: tasks as u32,
             ideal: total / tasks,
+            input_rate: 2e6 * log_normal(0.3, rng),
             error: match rng.random_range(0..10) {
                 0 => 1.0,
                 1 | 2 => log_uniform(0.2, 1.0, rng),
@@ -188,12 +211,13 @@ impl Experiment {
     }
 
     fn spec(&self, job: &Job, name: &str, policy: Policy) -> (JobSpec, Workload) {
-        let workload = match &job.role {
+        let mut workload = match &job.role {
             Role::Service(app, ..) => Workload::requests(*app, 0.0),
             Role::Batch(program, _) | Role::BestEffort(program) => {
                 Workload::compute(program.clone())
             }
         };
+        (workload.can_burst, workload.input_rate) = (true, job.input_rate);
         let mut spec = cluster::spec(&workload, name);
         spec.class.clone_from(&self.truth.classes[job.class]);
         let factor = if policy == Policy::Guessed {
@@ -207,26 +231,30 @@ impl Experiment {
                 (spec.count, spec.need.cpu) = (job.tasks, 1_000);
                 spec.sharing.priority = Some(Priority::BestEffort);
             }
-            (Role::Service(app, ..), Policy::Targets) => {
+            (Role::Service(app, ..), Policy::Targets(_)) => {
                 spec.set_sizing(cluster::p95(app.slow_after))
             }
-            (Role::Service(..), _) => {
+            (Role::Service(app, ..), Policy::Autoscaled) => {
+                (spec.count, spec.need.cpu) = (2, millicores(replica_size(app, 1.0)))
+            }
+            (Role::Service(app, ..), _) => {
                 let total = job.ideal * f64::from(job.tasks) * factor;
-                let tasks = (total / MAX_CORES.1).ceil().max(2.0);
+                let tasks = (total / replica_size(app, MAX_CORES.1)).ceil().max(2.0);
                 (spec.count, spec.need.cpu) = (tasks as u32, millicores(total / tasks));
             }
-            (Role::Batch(_, deadline), Policy::Targets) => {
+            (Role::Batch(_, deadline), Policy::Targets(_)) => {
                 spec.count = job.tasks;
                 spec.set_sizing(cluster::deadline(
                     *deadline,
                     Bounds::new(100, Some(millicores(MAX_CORES.0))),
                 ));
+                spec.sizing.total = None;
             }
             (Role::Batch(..), _) => {
-                let factor = if policy == Policy::Informed {
-                    1.2
-                } else {
+                let factor = if policy == Policy::Guessed {
                     factor
+                } else {
+                    1.2
                 };
                 (spec.count, spec.need.cpu) =
                     (job.tasks, millicores((job.ideal * factor).min(MAX_CORES.0)));
@@ -248,13 +276,48 @@ impl Experiment {
         sums
     }
 
+    /// Runs one period of HPA for each service. `scalers` also has the used and the reserved core-seconds before it.
+    fn autoscale(
+        &self,
+        cluster: &mut Cluster,
+        submitted: &[(JobId, f64)],
+        scalers: &mut BTreeMap<usize, (Hpa, f64, f64)>,
+    ) {
+        let all = self.jobs.iter().zip(submitted).enumerate();
+        for (at, (_, &(job, _))) in
+            all.filter(|(_, (job, _))| matches!(job.role, Role::Service(..)))
+        {
+            let (hpa, used, reserved) = scalers
+                .entry(at)
+                .or_insert_with(|| (Hpa::new(0.6, 1.0), 0.0, 0.0));
+            let (load, before) = (cluster.world.load(&name(at)), hpa.count);
+            if load.reserved > *reserved {
+                hpa.scale(
+                    (load.used - *used) / (load.reserved - *reserved),
+                    load.sizes.len(),
+                );
+            }
+            (*used, *reserved) = (load.used, load.reserved);
+            if hpa.count != before {
+                cluster.world.command(
+                    cluster.nodes[at % cluster.nodes.len()],
+                    Command::Scale {
+                        job,
+                        count: hpa.count as u32,
+                    },
+                );
+            }
+        }
+    }
+
     fn run(&self, policy: Policy, args: &Args) -> Result<[f64; 7], String> {
         let mut options =
             cluster::options(self.truth.clone(), self.machines.iter().copied(), INGRESSES);
-        if policy == Policy::Targets {
+        let has_targets = matches!(policy, Policy::Targets(_));
+        if policy == Policy::Targets(Classes::Given) {
             // Quasar profiles each job before it places it, with about this error.
             options.know_classes(0.08, self.seed);
-        } else {
+        } else if policy != Policy::Targets(Classes::Learned) {
             (
                 options.config.policy.classes,
                 options.config.policy.contention,
@@ -267,6 +330,7 @@ impl Experiment {
         }
         let steady = [FORMED + DURATIONS.end, FORMED + ARRIVALS];
         let (mut submitted, mut usage): (Vec<(JobId, f64)>, _) = (Vec::new(), Vec::new());
+        let mut scalers = BTreeMap::new();
         for second in FORMED as u32..(steady[1] + 1.25 * DURATIONS.end) as u32 {
             let now = f64::from(second);
             while let Some(job) = self
@@ -293,6 +357,9 @@ impl Experiment {
                         .change_workload(&name(at), |workload| workload.rate = rate);
                 }
             }
+            if policy == Policy::Autoscaled && second % 15 == 0 {
+                self.autoscale(&mut cluster, &submitted, &mut scalers);
+            }
             if steady.contains(&now) {
                 usage.push(self.usage(&cluster, submitted.len()));
             }
@@ -305,14 +372,15 @@ impl Experiment {
             let (list, performance) = match job.role {
                 Role::Service(..) => {
                     let minutes = load.minutes.iter().take((steady[1] / 60.0) as usize);
-                    let slow = mean(minutes.clone().map(|it| it.slow as f64))
-                        / mean(minutes.map(|it| it.requests as f64));
-                    (&mut services, (1.0 - slow) / 0.95)
+                    (
+                        &mut services,
+                        share(minutes.filter(|it| it.requests > 0).map(Minute::is_met)),
+                    )
                 }
                 // An unfinished job counts as nothing for Starling, and as just finished for the baselines.
                 Role::Batch(_, deadline) if load.finished.len() < job.tasks as usize => (
                     &mut batches,
-                    f64::from(policy != Policy::Targets) * deadline / (cluster.now() - since),
+                    f64::from(!has_targets) * deadline / (cluster.now() - since),
                 ),
                 Role::Batch(_, deadline) => {
                     let end = load
@@ -325,7 +393,7 @@ impl Experiment {
                 Role::BestEffort(_) => continue,
             };
             list.push(if performance > 1.0 { 1.0 } else { performance });
-            if args.verbose && policy == Policy::Targets && performance < 1.0 {
+            if args.verbose && has_targets && performance < 1.0 {
                 let kind = if let Role::Batch(_, deadline) = job.role {
                     format!("due in {deadline:.0} s")
                 } else {
@@ -359,7 +427,7 @@ fn name(at: usize) -> String {
 }
 
 /// A job's performance is at most 100%. For a batch job it is the time allowed divided by the time taken. For a service
-/// it is the share of requests within the target latency, divided by 95%.
+/// it is the share of minutes in which its target was met.
 pub(super) fn measure(args: &Args) -> Result<Table, String> {
     let mut table = Table::new(&[
         ("performance", Unit::Fraction),
@@ -379,15 +447,21 @@ pub(super) fn measure(args: &Args) -> Result<Table, String> {
     for (name, policy) in [
         ("guessed reservations, least loaded", Policy::Guessed),
         ("informed reservations, least loaded", Policy::Informed),
-        (STARLING, Policy::Targets),
+        ("HPA, and informed batch jobs", Policy::Autoscaled),
+        ("starling, classes off", Policy::Targets(Classes::Off)),
+        ("starling, classes given", Policy::Targets(Classes::Given)),
+        (STARLING, Policy::Targets(Classes::Learned)),
     ] {
-        if policy == Policy::Targets || !args.no_baselines {
+        if name == STARLING || !args.no_baselines {
             let runs: Result<Vec<_>, _> =
                 experiments.iter().map(|it| it.run(policy, args)).collect();
-            table.add(&case, name, &means(&runs?));
+            table.add_runs(&case, name, &runs?);
         }
     }
-    table.aim(&[&case], 0, Bound::AtLeast(0.98));
+    table.notes.push(
+        "`starling` learns its classes from a cold start; no job reports progress".to_owned(),
+    );
+    table.aim(&[&case], 0, Bound::AtLeast(0.95));
     table.aim(&[&case], 4, Bound::AtLeast(0.62));
     Ok(table)
 }

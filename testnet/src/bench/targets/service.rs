@@ -4,10 +4,10 @@ use rand::RngExt;
 use starling_sim::load::{App, Drift, Kind, Minute, Workload};
 
 use super::Args;
-use super::autoscalers::{Calibration, Hpa, Oracle, serve};
+use super::autoscalers::{Calibration, Hpa, Oracle, serve, tuned_hpa, tuned_knative};
 use super::cluster::{self, Cluster, SLOW_GOSSIP};
 use super::inputs::{Loads, interpolate, peak, random};
-use super::table::{Bound, STARLING, Table, Unit, mean, means, share};
+use super::table::{Bound, STARLING, Table, Unit, mean, share};
 
 /// Seconds for which the request rate is constant.
 pub(super) const TICK: f64 = 2.0;
@@ -24,6 +24,8 @@ const FAULT_MINUTE: usize = 30;
 /// Minutes for which the database is slow, and the seconds that it adds to each request.
 const SLOW_DATABASE: (usize, f64) = (15, 1.5);
 const NAME: &str = "web";
+/// The share of minutes that every load must meet.
+pub(super) const MINUTES_MET: f64 = 0.97;
 
 /// The services by name. `tight` has a target of 2.2 times the p95 of an idle fast node. `loose` waits for a database.
 /// `2 workers` cannot use more than half a core per task.
@@ -66,6 +68,8 @@ pub(super) struct Case {
     /// The first minute that is judged. A fault begins then.
     pub(super) judged_from: usize,
     pub(super) fault: Option<Fault>,
+    /// Whether `rates` are numbers of clients, each of which sends a request as soon as it has the last answer.
+    pub(super) is_closed: bool,
 }
 
 impl Case {
@@ -87,7 +91,21 @@ impl Case {
             rates,
             judged_from: WARM_UP,
             fault: None,
+            is_closed: false,
         }
+    }
+
+    pub(super) fn clients(&self, tick: usize) -> usize {
+        if self.is_closed {
+            self.rates[tick] as usize
+        } else {
+            0
+        }
+    }
+
+    /// The part of a rate that arrives whatever the latency.
+    pub(super) const fn open_rate(&self, rate: f64) -> f64 {
+        if self.is_closed { 0.0 } else { rate }
     }
 
     /// Whether `fault` begins in this tick.
@@ -193,7 +211,7 @@ fn starling(case: &Case, args: &Args) -> Result<Served, String> {
                 .unplug(busiest.ok_or("the service has no task")?);
         }
         cluster.world.change_workload(NAME, |workload| {
-            workload.rate = *rate;
+            (workload.rate, workload.clients) = (case.open_rate(*rate), case.clients(tick));
             if let Kind::Requests(app) = &mut workload.kind {
                 app.wait = case.wait(tick);
             }
@@ -247,8 +265,12 @@ fn compare(case: &Case, args: &Args, oracle: bool) -> Result<Vec<(&'static str, 
             .iter()
             .map(|it| serve(case, &mut Oracle::fixed(it, peak(&case.rates))));
         runs.extend(fixed.map(|served| ("static, for the peak", served)));
-        runs.push(("HPA 80%", serve(case, &mut Hpa::new(0.8))));
-        runs.push(("HPA 50%", serve(case, &mut Hpa::new(0.5))));
+        runs.push(("HPA 80%", serve(case, &mut Hpa::new(0.8, 1.0))));
+        runs.push(("HPA 50%", serve(case, &mut Hpa::new(0.5, 1.0))));
+        if case.fault.is_none() {
+            runs.extend(tuned_hpa(case).map(|it| ("HPA, tuned", it)));
+            runs.extend(tuned_knative(case).map(|it| ("Knative, tuned", it)));
+        }
     }
     runs.push((STARLING, starling(case, args)?));
     runs.extend(calibration.map(|it| ("oracle", it.serve(case))));
@@ -274,13 +296,19 @@ fn add_rows<const N: usize>(
         }
     }
     for (policy, runs) in rows {
-        table.add(name, policy, &means(&runs));
+        table.add_runs(name, policy, &runs);
     }
     Ok(())
 }
 
 /// Runs the three services through a load. `aims` are the minutes met and the relative cost of the two CPU-bound ones.
-fn measure(args: &Args, rates: &[f64], aims: (f64, f64)) -> Result<Table, String> {
+/// A load without them has no oracle.
+fn measure(
+    args: &Args,
+    rates: &[f64],
+    is_closed: bool,
+    aims: Option<(f64, f64)>,
+) -> Result<Table, String> {
     let mut table = Table::new(&[
         ("minutes met", Unit::Fraction),
         ("slow requests", Unit::Fraction),
@@ -290,32 +318,38 @@ fn measure(args: &Args, rates: &[f64], aims: (f64, f64)) -> Result<Table, String
     ]);
     let rates = &rates[..rates.len() / args.by_size(1, 2)];
     for (name, app) in apps().iter().filter(|(name, _)| args.selects(name)) {
-        let cases = args.seeds(1).map(|seed| Case::new(seed, app, rates));
+        let cases = args.seeds(1).map(|seed| Case {
+            is_closed,
+            ..Case::new(seed, app, rates)
+        });
         add_rows(
             &mut table,
             name,
             cases,
             args,
-            true,
+            aims.is_some(),
             |case, served, oracle| {
                 let (met, hours) = (served.met(case), served.core_hours(case));
                 [
                     met,
                     served.slow(case),
                     hours,
-                    hours / oracle.core_hours(case),
+                    aims.map_or(f64::NAN, |_| hours / oracle.core_hours(case)),
                     served.starts,
                 ]
             },
         )?;
+        table.aim(&[name], 0, Bound::AtLeast(MINUTES_MET));
+        if !args.no_baselines {
+            table.aim_unbeaten(name, |policy| policy != "oracle", (0, 2));
+        }
     }
-    for (cases, (met, cost)) in [
-        (&["tight", "loose"][..], aims),
-        (&["2 workers"], (0.965, 1.2)),
-    ] {
-        table.aim(cases, 0, Bound::AtLeast(met));
-        table.aim(cases, 3, Bound::AtMost(cost));
-    }
+    let Some(aims) = aims else {
+        return Ok(table);
+    };
+    table.aim(&["tight", "loose"], 0, Bound::AtLeast(aims.0));
+    table.aim(&["tight", "loose"], 3, Bound::AtMost(aims.1));
+    table.aim(&["2 workers"], 3, Bound::AtMost(1.2));
     Ok(table)
 }
 
@@ -333,7 +367,7 @@ fn replay(calls: &[f64], pace: usize) -> Vec<f64> {
 }
 
 pub(super) fn day(args: &Args, loads: &Loads) -> Result<Table, String> {
-    measure(args, &replay(&loads.day, 4), (0.99, 1.2))
+    measure(args, &replay(&loads.day, 4), false, Some((0.99, 1.2)))
 }
 
 pub(super) fn steps(args: &Args) -> Result<Table, String> {
@@ -342,11 +376,20 @@ pub(super) fn steps(args: &Args) -> Result<Table, String> {
         levels.reverse();
     }
     let rates = levels.map(|level| [f64::from(level); 15 * TICKS_PER_MINUTE]);
-    measure(args, rates.as_flattened(), (0.98, 1.25))
+    measure(args, rates.as_flattened(), false, Some((0.98, 1.25)))
 }
 
 pub(super) fn bursts(args: &Args, loads: &Loads) -> Result<Table, String> {
-    measure(args, &replay(&loads.bursts, 1), (0.985, 1.25))
+    measure(args, &replay(&loads.bursts, 1), false, Some((0.985, 1.25)))
+}
+
+pub(super) fn clients(args: &Args) -> Result<Table, String> {
+    let clients = [4.0, 10.0, 20.0, 6.0, 12.0, 2.0].map(|it| [it; 20 * TICKS_PER_MINUTE]);
+    measure(args, clients.as_flattened(), true, None)
+}
+
+pub(super) fn idle(args: &Args) -> Result<Table, String> {
+    measure(args, &vec![0.05; 180 * TICKS_PER_MINUTE], false, None)
 }
 
 /// Runs `tight` at 20 requests per second for an hour, with a fault in the middle.

@@ -1,19 +1,20 @@
 //! The results of one part, and their aims.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Serialize;
 use serde_json::{Value, json};
 
-pub(super) use crate::bench::sharing::{Unit, mean};
+pub(in crate::bench) use crate::bench::sharing::{Unit, mean};
 
 /// The name of the production engine among the policies.
-pub(super) const STARLING: &str = "starling";
+pub(in crate::bench) const STARLING: &str = "starling";
 
 /// The limit of a value. A missing value is NaN, and is within no limit.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Bound {
+pub(in crate::bench) enum Bound {
     AtLeast(f64),
     AtMost(f64),
 }
@@ -29,31 +30,80 @@ struct Aim {
 
 /// One line of values for each case and policy.
 #[derive(Debug)]
-pub(super) struct Table {
+pub(in crate::bench) struct Table {
     columns: &'static [(&'static str, Unit)],
     rows: Vec<(String, String, Vec<f64>)>,
+    /// For each row of several runs, half the width of the 95% confidence interval of each value.
+    intervals: BTreeMap<usize, Vec<f64>>,
     aims: Vec<Aim>,
     /// Remarks on the inputs and the method.
-    pub(super) notes: Vec<String>,
+    pub(in crate::bench) notes: Vec<String>,
 }
 
 impl Table {
-    pub(super) const fn new(columns: &'static [(&'static str, Unit)]) -> Self {
+    pub(in crate::bench) const fn new(columns: &'static [(&'static str, Unit)]) -> Self {
         Self {
             columns,
             rows: Vec::new(),
+            intervals: BTreeMap::new(),
             aims: Vec::new(),
             notes: Vec::new(),
         }
     }
 
-    pub(super) fn add(&mut self, case: &str, policy: &str, values: &[f64]) {
+    pub(in crate::bench) fn add(&mut self, case: &str, policy: &str, values: &[f64]) {
         let row = (case.to_owned(), policy.to_owned(), values.to_vec());
         self.rows.push(row);
     }
 
+    /// Adds the means of several runs.
+    pub(in crate::bench) fn add_runs<const N: usize>(
+        &mut self,
+        case: &str,
+        policy: &str,
+        runs: &[[f64; N]],
+    ) {
+        if runs.len() > 1 {
+            let column = |at| {
+                interval(
+                    &runs
+                        .iter()
+                        .map(|run: &[f64; N]| run[at])
+                        .collect::<Vec<_>>(),
+                )
+            };
+            self.intervals
+                .insert(self.rows.len(), (0..N).map(column).collect());
+        }
+        self.add(case, policy, &means(runs));
+    }
+
+    /// Checks that none of the `rivals` has both more in the column `gain` and less in the column `cost`.
+    pub(in crate::bench) fn aim_unbeaten(
+        &mut self,
+        case: &str,
+        rivals: impl Fn(&str) -> bool,
+        (gain, cost): (usize, usize),
+    ) {
+        let rows = || self.rows.iter().filter(|row| row.0 == case);
+        let Some((.., ours)) = rows().find(|row| row.1 == STARLING) else {
+            return;
+        };
+        let better = rows()
+            .filter(|(_, policy, it)| {
+                rivals(policy) && it[gain] > ours[gain] && it[cost] < ours[cost]
+            })
+            .count();
+        self.check(
+            format!("{case}: rivals that are better and cheaper"),
+            Unit::Count,
+            better as f64,
+            Bound::AtMost(0.0),
+        );
+    }
+
     /// Checks the mean of Starling's values in a column, over those of `cases` that were run.
-    pub(super) fn aim(&mut self, cases: &[&str], column: usize, bound: Bound) {
+    pub(in crate::bench) fn aim(&mut self, cases: &[&str], column: usize, bound: Bound) {
         let rows = self.rows.iter();
         let rows = rows.filter(|(case, policy, _)| policy == STARLING && cases.contains(&&**case));
         let (cases, values): (Vec<&str>, Vec<f64>) = rows
@@ -63,8 +113,24 @@ impl Table {
             return;
         }
         let ((name, unit), value) = (self.columns[column], mean(values));
+        self.check(
+            format!("{}: {name}", cases.join(" and ")),
+            unit,
+            value,
+            bound,
+        );
+    }
+
+    /// Adds an aim.
+    pub(in crate::bench) fn check(
+        &mut self,
+        measure: String,
+        unit: Unit,
+        value: f64,
+        bound: Bound,
+    ) {
         self.aims.push(Aim {
-            measure: format!("{}: {name}", cases.join(" and ")),
+            measure,
             unit,
             value,
             bound,
@@ -76,18 +142,29 @@ impl Table {
     }
 
     /// Whether each aim is met.
-    pub(super) fn verdicts(&self) -> impl Iterator<Item = bool> {
+    pub(in crate::bench) fn verdicts(&self) -> impl Iterator<Item = bool> {
         self.aims.iter().map(|aim| aim.met)
     }
 
-    pub(super) fn json(&self, part: &str) -> Value {
-        let rows = self.rows.iter().map(|(case, policy, values)| {
-            let mut row = json!({ "case": case, "policy": policy });
-            for ((name, _), value) in self.columns.iter().zip(values) {
-                row[name] = json!(value);
-            }
-            row
-        });
+    pub(in crate::bench) fn json(&self, part: &str) -> Value {
+        let rows = self
+            .rows
+            .iter()
+            .enumerate()
+            .map(|(at, (case, policy, values))| {
+                let mut row = json!({ "case": case, "policy": policy });
+                for ((name, _), value) in self.columns.iter().zip(values) {
+                    row[name] = json!(value);
+                }
+                for ((name, _), half) in self
+                    .columns
+                    .iter()
+                    .zip(self.intervals.get(&at).into_iter().flatten())
+                {
+                    row["intervals"][name] = json!(half);
+                }
+                row
+            });
         json!({ "part": part, "rows": rows.collect::<Value>(), "aims": self.aims, "notes": self.notes })
     }
 }
@@ -97,9 +174,17 @@ impl fmt::Display for Table {
         let names = self.columns.iter().map(|(name, _)| *name);
         let heading = ["case", "policy"].into_iter().chain(names);
         let mut lines: Vec<Vec<String>> = vec![heading.map(str::to_owned).collect()];
-        for (case, policy, values) in &self.rows {
+        for (row, (case, policy, values)) in self.rows.iter().enumerate() {
             let values = self.columns.iter().zip(values);
-            let values = values.map(|((_, unit), value)| unit.show(*value));
+            let values =
+                values
+                    .enumerate()
+                    .map(|(at, ((_, unit), value))| match self.intervals.get(&row) {
+                        Some(halves) if value.is_finite() => {
+                            format!("{} +-{}", unit.show(*value), unit.show(halves[at]))
+                        }
+                        _ => unit.show(*value),
+                    });
             lines.push(
                 [case.clone(), policy.clone()]
                     .into_iter()
@@ -138,13 +223,24 @@ impl fmt::Display for Table {
     }
 }
 
+/// Half the width of the 95% confidence interval of the mean, by Student's t. It is 0 for a single value.
+pub(in crate::bench) fn interval(values: &[f64]) -> f64 {
+    const T: [f64; 9] = [12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26];
+    let Some(at) = values.len().checked_sub(2) else {
+        return 0.0;
+    };
+    let (centre, freedom) = (mean(values.iter().copied()), at as f64 + 1.0);
+    let t = T.get(at).copied().unwrap_or(1.96 + 2.6 / freedom);
+    t * (mean(values.iter().map(|it| (it - centre).powi(2))) / freedom).sqrt()
+}
+
 /// The mean of each column of several runs.
-pub(super) fn means<const N: usize>(runs: &[[f64; N]]) -> [f64; N] {
+pub(in crate::bench) fn means<const N: usize>(runs: &[[f64; N]]) -> [f64; N] {
     std::array::from_fn(|at| mean(runs.iter().map(|run| run[at])))
 }
 
 /// The fraction of the values that are true, or NaN without values.
-pub(super) fn share(values: impl IntoIterator<Item = bool>) -> f64 {
+pub(in crate::bench) fn share(values: impl IntoIterator<Item = bool>) -> f64 {
     mean(values.into_iter().map(f64::from))
 }
 
