@@ -15,6 +15,7 @@ mod loaded;
 pub(crate) mod placement;
 mod procs;
 mod rate;
+mod real;
 mod recovery;
 mod report;
 mod sharing;
@@ -40,7 +41,7 @@ pub(crate) use self::world::find_exe;
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    what: Option<Simulated>,
+    what: Option<Suite>,
     /// Benchmarks to run [default: all]
     #[arg(value_enum)]
     parts: Vec<Part>,
@@ -63,9 +64,9 @@ pub(crate) struct Args {
     exe: Option<PathBuf>,
 }
 
-/// Benchmarks that run in virtual time.
+/// Benchmarks with their own options.
 #[derive(clap::Subcommand)]
-enum Simulated {
+enum Suite {
     /// Compare the production engine with baseline policies on the same cases, in virtual time
     Placement(placement::Args),
     /// Run only the learning benchmark: placement from a cold start, compared with an oracle
@@ -74,6 +75,8 @@ enum Simulated {
     Sharing(sharing::Args),
     /// Compare performance targets and right-sizing with static sizes, autoscalers and an oracle
     Targets(targets::Args),
+    /// Run unmodified programs on real daemons, with learning and with placement by load
+    Real(real::Args),
 }
 
 /// A part of the benchmark.
@@ -173,10 +176,11 @@ impl Scale {
 /// Runs the benchmark and prints the results.
 pub(crate) fn main(args: Args) -> ExitCode {
     match args.what {
-        Some(Simulated::Placement(args)) => return placement::main(&args),
-        Some(Simulated::Learning(args)) => return placement::learn(args),
-        Some(Simulated::Sharing(args)) => return sharing::main(&args),
-        Some(Simulated::Targets(args)) => return targets::main(&args),
+        Some(Suite::Placement(args)) => return placement::main(&args),
+        Some(Suite::Learning(args)) => return placement::learn(args),
+        Some(Suite::Sharing(args)) => return sharing::main(&args),
+        Some(Suite::Targets(args)) => return targets::main(&args),
+        Some(Suite::Real(args)) => return run_until_interrupted("bench", real::run(&args)),
         None => {}
     }
     run_until_interrupted("bench", async {

@@ -252,7 +252,7 @@ fn programs(dir: &Path) -> Result<Vec<Program>, BenchError> {
 /// Two daemons, each pinned to its own core.
 pub(crate) struct Cluster {
     // Drop order: processes first, then their cgroup.
-    fleet: Fleet,
+    pub(crate) fleet: Fleet,
     groups: [Group; 2],
     dir: TempDir,
 }
@@ -305,6 +305,15 @@ impl Drop for Group {
 impl Cluster {
     /// Starts the cluster, passing `flags` to each daemon.
     pub(crate) async fn start(exe: &Path, flags: &[&str]) -> Result<Self, BenchError> {
+        Self::start_with(exe, flags, &[]).await
+    }
+
+    /// Like [`Self::start`], with further flags for the first machine.
+    pub(crate) async fn start_with(
+        exe: &Path,
+        flags: &[&str],
+        first: &[&str],
+    ) -> Result<Self, BenchError> {
         let dir = tempfile::Builder::new()
             .prefix("starling-bench-")
             .tempdir()
@@ -312,7 +321,9 @@ impl Cluster {
         let on_core = |core, setup: &str| pinned_daemon(exe, dir.path(), core, setup);
         let smaller = format!("name={}\n{SMALLER}", group_of(dir.path()));
         let flags = [flags, &["--no-containers", "--no-vms"]].concat();
-        let mut fleet = Fleet::start(&on_core(0, "")?, dir.path(), 1, &flags).await?;
+        let mut fleet =
+            Fleet::start(&on_core(0, "")?, dir.path(), 1, &[&flags, first].concat()).await?;
+        fleet.set_flags(&flags);
         fleet.set_program(&on_core(1, &smaller)?);
         fleet.add().await?;
         fleet.formed(2).await?;
@@ -335,7 +346,7 @@ impl Cluster {
         Ok(platforms.any(|other| Some(other) != first))
     }
 
-    fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Client {
         &self.fleet.members[0].client
     }
 

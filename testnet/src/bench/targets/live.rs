@@ -26,7 +26,7 @@ use crate::bench::world::{WAIT_TIMEOUT, free_address};
 use crate::bench::{BenchError, find_exe};
 
 const NAME: &str = "web";
-const HOST: &str = "web.test";
+pub(crate) const HOST: &str = "web.test";
 const TARGET_MS: f64 = 250.0;
 /// Requests per second in each step.
 const RATES: [f64; 4] = [5.0, 20.0, 40.0, 10.0];
@@ -303,7 +303,7 @@ async fn send(ingress: SocketAddr, origin: Instant, rates: &[f64], seed: u64) ->
 }
 
 /// The time from `due` until a successful response.
-async fn fetch(ingress: SocketAddr, due: Instant) -> Option<Duration> {
+pub(crate) async fn fetch(ingress: SocketAddr, due: Instant) -> Option<Duration> {
     let exchange = async {
         let mut stream = tokio::net::TcpStream::connect(ingress).await?;
         let request = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\nConnection: close\r\n\r\n");
