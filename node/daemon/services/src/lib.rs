@@ -52,7 +52,7 @@ mod serve;
 mod splice;
 pub mod task_port;
 mod tunnel;
-mod turns;
+mod exchanges;
 mod wait;
 mod workers;
 

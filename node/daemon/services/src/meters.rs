@@ -422,7 +422,7 @@ mod tests {
 
     #[test]
     fn turns_are_counted_and_timed_only_with_a_target() {
-        use crate::turns::{
+        use crate::exchanges::{
             Sender::{Client, Server},
             TurnCounter,
         };

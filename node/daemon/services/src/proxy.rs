@@ -19,7 +19,7 @@ use crate::handover::{Handover, Listener};
 use crate::meters::{Counted, Purpose};
 use crate::proxies::Subnet;
 use crate::splice::{self, Relayed};
-use crate::turns::{Sender, TurnCounter};
+use crate::exchanges::{Sender, TurnCounter};
 use crate::wait::Wait;
 
 /// Maximum time that a connection waits for a ready task.

@@ -10,7 +10,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio_util::sync::CancellationToken;
 
 use crate::directory::BUFFER_SIZE;
-use crate::turns::Sender;
+use crate::exchanges::Sender;
 
 /// Bytes in one direction after which a pipe is worth its two file descriptors.
 const SPLICE_THRESHOLD: usize = 1 << 20;
