@@ -20,6 +20,9 @@ pub const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the host of a sleeping service is asked to keep its capacity.
 pub(crate) const RESERVE_INTERVAL: Duration = Duration::from_secs(20);
 
+/// The reason with which that host rejects other services.
+pub(crate) const RESERVED_FOR_SLEEPER: &str = "its capacity is kept for a sleeping service";
+
 /// Whether the acting owner chooses the CPU of a job's tasks, because they serve its target together.
 pub(crate) const fn is_sized_by_owner(sizing: &Sizing) -> bool {
     matches!(

@@ -205,6 +205,12 @@ impl Host {
                 Err(Refusal::Constraint)
             }
             Admission::Reject(Rejection::Slowdown) => Err(Refusal::Slowed),
+            // `Full` would contradict the load, so that the owner would distrust this host. This makes it probe instead.
+            Admission::Reject(Rejection::Capacity)
+                if self.free_slots() > 0 && demand.resources.fits(&admitted.free.resources) =>
+            {
+                Err(Refusal::Slowed)
+            }
             Admission::Reject(Rejection::Volume) => {
                 self.note_unstartable(task.job, spec, ctx);
                 explain_volume_refusal(owner, spec, ctx);

@@ -98,7 +98,7 @@ impl Host {
                         .resources
                         .fits(&self.free(&ctx.gossip.my_fixed().capacity)) =>
             {
-                "its capacity is kept for a sleeping service".to_owned()
+                crate::sizing::RESERVED_FOR_SLEEPER.to_owned()
             }
             (Rejection::Capacity, _) if self.scheduler.is_contested(terms.priority) => {
                 "several projects wait for its capacity, which goes to the lowest share".to_owned()

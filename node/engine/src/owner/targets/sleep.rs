@@ -50,10 +50,8 @@ pub(super) fn only_host(job: &Job, ctx: &Ctx<'_>) -> Option<NodeId> {
 impl Supervision {
     /// Asks that host to keep the capacity with which the service wakes.
     pub(super) fn reserve(&mut self, job: &Job, ctx: &mut Ctx<'_>) -> Option<()> {
-        if ctx.now < self.next_reserve
-            || !ctx.is_admin(&ctx.me)
-            || (job.counts.running == 0 && !job.is_asleep())
-        {
+        let has_run = self.next_reserve > Time::ZERO || job.counts.running > 0 || job.is_asleep();
+        if ctx.now < self.next_reserve || !ctx.is_admin(&ctx.me) || !has_run {
             return None;
         }
         self.next_reserve = ctx.now + RESERVE_INTERVAL;

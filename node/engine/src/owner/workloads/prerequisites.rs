@@ -31,8 +31,9 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The job in a query that only wakes services, and needs no answer.
 const NO_JOB: JobId = JobId(0);
 
-/// Wakes the services near which a blocked job must run. `turn` counts its attempts.
-pub(in crate::owner) fn wake_neighbours(spec: &JobSpec, turn: u32, ctx: &mut Ctx<'_>) {
+/// Wakes the services near which a blocked job must run.
+pub(in crate::owner) fn wake_neighbours(spec: &JobSpec, ctx: &mut Ctx<'_>) {
+    let turn = u32::try_from(ctx.now.as_millis() % 1_024).unwrap_or(0);
     for name in spec.sharing.near.iter().map(|it| spec.resolve_name(it)) {
         let (project, name) = name.rsplit_once('/').unwrap_or(("", &name));
         for node in ctx

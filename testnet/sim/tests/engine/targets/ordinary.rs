@@ -266,5 +266,26 @@ fn an_unknown_class_does_not_overfill_the_memory_of_a_node() {
     (spec.count, spec.need.cpu, spec.need.memory) = (6, 100, 0);
     world.submit(nodes[0], spec).unwrap();
     assert!(!world.run_until(100 * SECOND, |it| sizes(it, "convert").len() > 2));
-    assert_eq!(world.load("convert").finished.len(), 6);
+    let load = world.load("convert");
+    assert_eq!(load.finished.len(), 6, "{load:?}");
+}
+
+#[test]
+fn a_refused_service_names_the_sleeper_and_does_not_delay_it() {
+    let (mut world, nodes) = cluster(1, 1);
+    serve(&mut world, nodes[0], sleeping(), 0.0);
+    world.run_for(10 * MINUTE);
+    let mut spec = job_for(
+        &mut world,
+        "large",
+        Workload::requests(APP, 0.0),
+        Sizing::default(),
+    );
+    spec.need.cpu = 3_500;
+    let large = world.submit(nodes[0], spec).unwrap();
+    world.run_for(4 * SECOND);
+    let (_, reason) = acting(&world, large).waits.clone().unwrap();
+    assert!(reason.contains("sleeping service"), "{reason}");
+    world.request("web");
+    assert!(world.run_until(2 * SECOND, |it| count(it) == 1));
 }

@@ -138,6 +138,13 @@ impl Placer<'_> {
             explain::describe_node(&job.spec).to_owned()
         } else if round.delayed_until.is_some() {
             explain::FASTER_NODE.to_owned()
+        } else if round
+            .reasons
+            .values()
+            .any(|it| it == crate::sizing::RESERVED_FOR_SLEEPER)
+        {
+            describe_capacity(&job.spec)
+                + ", beyond the capacity that is kept for a sleeping service"
         } else if slows_others {
             explain::UNCONTENDED_NODE.to_owned()
         } else {
@@ -174,7 +181,7 @@ impl Placer<'_> {
             ctx,
         );
         if let Some(job) = self.jobs.get(&key.job) {
-            wake_neighbours(&job.spec, u32::try_from(blocked.count).unwrap_or(0), ctx);
+            wake_neighbours(&job.spec, ctx);
         }
         // A job that could start on a slower node preempts nothing.
         if round.delayed_until.is_none() {
