@@ -7,8 +7,8 @@ const IDLE_MEMORY: f64 = 300.0;
 const MIN_IDLE: f64 = 3.0;
 /// A task that was never idle must use this many cores, or its idle use could outweigh its requests.
 const CLEARLY_BUSY: f64 = 0.003;
-/// Requests that account for less of the CPU time than this are lost in the noise of the idle use.
-const MIN_SHARE: f64 = 0.03;
+/// The relative deviation of the idle use in one second. Requests must account for more than the error of its mean.
+const IDLE_NOISE: f64 = 0.5;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Span {
@@ -69,7 +69,8 @@ impl RequestCost {
             std::mem::take(&mut self.requests),
         );
         let work = busy.cpu - idle * busy.seconds;
-        (work > MIN_SHARE * busy.cpu).then(|| work / requests as f64)
+        let error = IDLE_NOISE / libm::sqrt(self.idle.seconds.max(1.0));
+        (work > error * idle * busy.seconds).then(|| work / requests as f64)
     }
 }
 
@@ -96,7 +97,7 @@ mod tests {
     fn the_cost_does_not_depend_on_the_rate() {
         for rate in [1, 10, 50, 5_000] {
             assert!(
-                estimate(10, rate).is_some_and(|it| (it / 1e-4 - 1.0).abs() < 0.01),
+                estimate(100, rate).is_some_and(|it| (it / 1e-4 - 1.0).abs() < 0.01),
                 "{rate}"
             );
         }
@@ -104,7 +105,7 @@ mod tests {
 
     #[test]
     fn a_quiet_task_whose_idle_use_is_unknown_has_no_cost() {
-        assert_eq!(estimate(0, 1), None);
+        assert_eq!((estimate(0, 1), estimate(6, 1)), (None, None));
         assert!(estimate(0, 500).is_some());
     }
 }

@@ -51,7 +51,7 @@ pub(super) async fn costs(lab: &Lab) -> Figures {
     }
     lab.serve("web", GUNICORN, &merged(on(0), &json!({ "publish": HOST })))
         .await?;
-    pause(60).await;
+    pause(120).await;
     let load = async |rate: u32| {
         let (pg, redis) = (format!("pg{rate}"), format!("redis{rate}"));
         let command = format!(
