@@ -348,8 +348,17 @@ pub(crate) async fn usage_is_measured_with_and_without_a_group() {
         assert!((20_000_000..100_000_000).contains(&task.memory), "{task:?}");
         assert!(task.cpu > Duration::ZERO && task.throttled.is_zero());
     }
-    // Tasks without sizing settings are omitted from most samples.
-    usage_when(&mut sensor, &SizedJobs::new(), <[_]>::is_empty).await;
+    // Tasks without sizing settings keep their last memory reading.
+    for _ in 0..3 {
+        let all = usage_when(&mut sensor, &SizedJobs::new(), |_| true).await;
+        assert_eq!(
+            all.iter()
+                .filter(|it| it.memory.min(it.read_bytes) > 20_000_000)
+                .count(),
+            2,
+            "{all:?}"
+        );
+    }
     assert_eq!(sensor.usage(&sized).len(), 2);
     world.finish().await;
 }

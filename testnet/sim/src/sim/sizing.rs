@@ -359,6 +359,8 @@ impl World {
             .job
             .filter(|_| is_scaling)
             .and_then(|job| self.owned(at, job))
+            // Only users scale a job without sizing settings.
+            .filter(|job| !job.spec.sizing.is_default())
         else {
             return;
         };

@@ -152,11 +152,12 @@ fn moves_for_a_target() {
     sizing.target = Some(PerformanceTarget::Finish(1_500_000));
     (sizing.cpu, sizing.total) = (Some(Bounds::new(100, Some(2_000))), Some(500_000));
     spec.set_sizing(sizing);
-// The other task shows that a restart would help.
-spec.count = 2;
+    // The other task shows that a restart would help.
+    spec.count = 2;
     let job = scene.start_beside(scene.trial, spec);
     scene.world.run_for(120 * SECOND);
-    scene.world.slow_task(TaskId { job, index: 0 }, 0.1); scene.expect(|world, _| starts(world, job) != [1, 1]);
+    scene.world.slow_task(TaskId { job, index: 0 }, 0.1);
+    scene.expect(|world, _| starts(world, job) != [1, 1]);
 }
 
 #[test]

@@ -213,7 +213,10 @@ impl World {
                     instance.forgotten.insert(ingress, forgotten);
                 }
                 let host = self.machines.at(host);
-                let sizing = host.placed(task, epoch).map(|runs| &runs.spec.sizing);
+                let sizing = host
+                    .placed(task, epoch)
+                    .filter(|runs| runs.spec.is_published())
+                    .map(|runs| &runs.spec.sizing);
                 if instance.reached_by >> ingress & 1 == 1
                     && sizing.is_some_and(|it| !it.is_default() || counts.arrived > 0)
                 {

@@ -226,7 +226,7 @@ fn sleep_despite_requests() {
         .get_mut(&task)
         .unwrap();
     // The ingress does not count requests to such a task.
-    Arc::make_mut(&mut runs.spec).sizing = Sizing::default();
+    Arc::make_mut(&mut runs.spec).publish.clear();
     world.set_workload("web", Workload::requests(App::new(0.001, 0.0, 1, 1.0), 1.0));
     let [ingress, owner, host] = [nodes[0]; 3];
     Case {
