@@ -204,7 +204,7 @@ impl JobSpec {
             self.progress.is_some() || (is_process && (sizing.pipe || sizing.total.is_some()));
         #[rustfmt::skip]
         let rules = [
-            (!is_valid, "target", "the value is zero or too large", "specify, for example, `p95 = \"200ms\"`, `rate = 500` or `finish = \"2h\"`"),
+            (!is_valid, "target", "the value is zero or too large", "specify, for example, `p95 = \"200ms\"`, `rate = 500`, `backlog = 10` or `finish = \"2h\"`"),
             (!sizing.count.is_none_or(is_count), "count", "the range is empty or outside 1..100000", "specify, for example, `2..8`; a service has no tasks only with `sleep_after` or a `backlog` target"),
             (!sizing.cpu.is_none_or(is_cpu), "cpu", "the range is empty or starts at zero", "specify, for example, `0.1..4` or `auto`"),
             (!sizing.memory.is_none_or(is_memory), "memory", "the range is empty or ends below 6MiB", "specify, for example, `64MiB..2GiB` or `auto`"),
