@@ -98,6 +98,8 @@ pub(in crate::owner) fn permanent_obstacle(spec: &JobSpec) -> Option<&'static st
             .is_some_and(|it| it.order == Order::StopFirst)
     {
         Some("a replica would have to stop before its replacement starts")
+    } else if spec.sizing.has_backlog() {
+        Some("its workers may be processing items")
     } else if !spec.sharing.near.is_empty() {
         Some("its replicas run near other jobs")
     } else {
