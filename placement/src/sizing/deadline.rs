@@ -128,7 +128,12 @@ impl DeadlineController {
 /// A task that exceeds the prediction is assumed to need half as much again. `used` is its present use in cores.
 #[doc(hidden)]
 pub fn size_by_cpu_time(spent: f64, work: f64, used: f64, (elapsed, allowed): (f64, f64)) -> f64 {
-    let time = (AIM * allowed - elapsed).max(allowed / 1e3);
+    // A guess must not take a whole machine as the deadline nears, or grow after it.
+    let time = if elapsed < allowed {
+        (AIM * allowed - elapsed).max(allowed / 8.0)
+    } else {
+        f64::INFINITY
+    };
     ((BLIND_RESERVE * work.max(spent) - spent) / time).min(used / UTILISATION)
 }
 

@@ -29,6 +29,7 @@ mod datagrams;
 mod directory;
 mod dns;
 mod endpoint;
+mod exchanges;
 mod handover;
 mod limit;
 mod local;
@@ -52,7 +53,6 @@ mod serve;
 mod splice;
 pub mod task_port;
 mod tunnel;
-mod exchanges;
 mod wait;
 mod workers;
 

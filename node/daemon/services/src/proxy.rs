@@ -15,11 +15,11 @@ use tokio_util::io::InspectReader;
 use crate::connection::{Channel, Connection, Stream};
 use crate::directory::{BUFFER_SIZE, Directory};
 use crate::endpoint::ServiceQuery;
+use crate::exchanges::{Sender, TurnCounter};
 use crate::handover::{Handover, Listener};
 use crate::meters::{Counted, Purpose};
 use crate::proxies::Subnet;
 use crate::splice::{self, Relayed};
-use crate::exchanges::{Sender, TurnCounter};
 use crate::wait::Wait;
 
 /// Maximum time that a connection waits for a ready task.

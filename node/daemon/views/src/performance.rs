@@ -81,12 +81,13 @@ pub(crate) fn target(engine: &Engine, job: &Job, dates: Dates) -> Option<TargetV
     let status = engine.target_status(job.id);
     view.state = match &status {
         _ if job.is_asleep() => TargetState::Asleep,
+        _ if job.is_scaled_to_zero() && sizing.target.is_some() => TargetState::Unmeasured,
         Some(status) => state(status.state),
         None if sizing.target.is_none() => TargetState::Met,
         None if job.actor == engine.gossip().me() => TargetState::Learning,
         None => TargetState::Unmeasured,
     };
-    let status = status.filter(|_| !job.is_asleep()).unwrap_or_default();
+    let status = status.filter(|_| job.wanted() > 0).unwrap_or_default();
     view.measured = measured(job, status.latest.measured);
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // The cast saturates.
     let end = |ms: f64| since.saturating_add(ms as u64);

@@ -31,7 +31,7 @@ use meter::UsageMeter;
 /// Maximum number of tasks in one usage report.
 const MAX_REPORTS: usize = 32;
 /// The CPU weight of a quiet task with a `p95` target, in millicores.
-const QUIET_WEIGHT: u32 = 1_000;
+const QUIET_WEIGHT: u32 = 2_000;
 
 /// The sizing state that belongs to no single allocation.
 #[derive(Debug, Default)]

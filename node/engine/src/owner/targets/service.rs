@@ -324,7 +324,7 @@ fn log_change(
     }
     scaler.logged = (now, total);
     let reason = match scaler.controller.goal() {
-        _ if scaler.controller.is_futile() => "more CPU did not help".to_owned(),
+        _ if scaler.controller.is_futile() && total <= before => "more CPU did not help".to_owned(),
         Goal::Latency(_)
             if before > 0 && total >= before && now > (1.15 * rate).max(rate + 1.0) =>
         {

@@ -167,7 +167,7 @@ fn log_sizes(job: &Job, supervision: &mut Supervision, now: Time) {
         return;
     } else if before.cpu.abs_diff(total.cpu) > before.cpu / 5 {
         let reason = if job.spec.sizing.cpu_target().is_some() {
-            "by their progress"
+            "for their deadline"
         } else {
             "by their peak use"
         };
