@@ -9,6 +9,8 @@ const MIN_IDLE: f64 = 3.0;
 const CLEARLY_BUSY: f64 = 0.003;
 /// The relative deviation of the idle use in one second. Requests must account for more than the error of its mean.
 const IDLE_NOISE: f64 = 0.5;
+/// The idle use also drifts by this part over minutes, which no average removes.
+const IDLE_DRIFT: f64 = 0.15;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Span {
@@ -69,7 +71,7 @@ impl RequestCost {
             std::mem::take(&mut self.requests),
         );
         let work = busy.cpu - idle * busy.seconds;
-        let error = IDLE_NOISE / libm::sqrt(self.idle.seconds.max(1.0));
+        let error = (IDLE_NOISE / libm::sqrt(self.idle.seconds.max(1.0))).max(IDLE_DRIFT);
         (work > error * idle * busy.seconds).then(|| work / requests as f64)
     }
 }
@@ -95,7 +97,7 @@ mod tests {
 
     #[test]
     fn the_cost_does_not_depend_on_the_rate() {
-        for rate in [1, 10, 50, 5_000] {
+        for rate in [3, 10, 50, 5_000] {
             assert!(
                 estimate(100, rate).is_some_and(|it| (it / 1e-4 - 1.0).abs() < 0.01),
                 "{rate}"
@@ -107,5 +109,16 @@ mod tests {
     fn a_quiet_task_whose_idle_use_is_unknown_has_no_cost() {
         assert_eq!((estimate(0, 1), estimate(6, 1)), (None, None));
         assert!(estimate(0, 500).is_some());
+    }
+
+    #[test]
+    fn a_drift_of_the_idle_use_is_not_the_cost_of_rare_requests() {
+        let mut cost = RequestCost::default();
+        for (cpu, requests) in [(1.6e-3, 0), (1.8e-3, 1)] {
+            for _ in 0..300 {
+                cost.observe(1.0, cpu, requests, false);
+            }
+        }
+        assert_eq!(cost.take(), None);
     }
 }
