@@ -1,6 +1,7 @@
 //! The capacity that a host keeps for sleeping services that can run nowhere else.
 //!
-//! Sleepers share it, so it is the size of the largest. Tasks that a service can preempt may use it meanwhile.
+//! Sleepers share it, so it is the size of the largest. Tasks that a service can preempt may use it meanwhile. If one
+//! that wakes finds it taken, the idle ones sleep early.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +25,8 @@ struct Sleeper {
     /// it must not lose it during a restart.
     fits: bool,
     applies: bool,
+    /// Until when it is assumed to wait for capacity.
+    waits_until: Time,
 }
 
 impl Host {
@@ -50,7 +53,9 @@ impl Host {
         let fits = runs || size.fits(&self.unpledged(ctx));
         let all = &mut self.sizer.sleepers.0;
         all.retain(|_, it| ctx.now < it.expires);
-        let applies = all.remove(&class).is_some_and(|it| it.fits && fits) || runs;
+        let before = all.remove(&class);
+        let waits_until = before.as_ref().map_or(Time::ZERO, |it| it.waits_until);
+        let applies = before.is_some_and(|it| it.fits && fits) || runs;
         if all.len() < MAX_SLEEPERS {
             all.insert(
                 class,
@@ -59,9 +64,39 @@ impl Host {
                     expires: ctx.now + 3 * RESERVE_INTERVAL,
                     fits,
                     applies,
+                    waits_until,
                 },
             );
         }
+    }
+
+    pub(crate) fn on_waking(&mut self, class: ClassId, ctx: &mut Ctx<'_>) {
+        if let Some(sleeper) = self.sizer.sleepers.0.get_mut(&class) {
+            sleeper.waits_until = ctx.now + RESERVE_INTERVAL;
+        }
+        if self.is_crowded(ctx) {
+            let tasks: Vec<_> = self.held.open().map(|(task, _)| *task).collect();
+            self.report_usage(tasks, ctx);
+        }
+    }
+
+    /// Whether a sleeper waits for capacity that it would have if the others slept.
+    pub(super) fn is_crowded(&self, ctx: &Ctx<'_>) -> bool {
+        let left = || {
+            let services = self
+                .held
+                .open()
+                .filter(|(_, it)| it.priority() >= Priority::Service);
+            services.fold(ctx.gossip.my_fixed().capacity, |left, (_, it)| {
+                left.minus(&it.reserves())
+            })
+        };
+        self.sizer.sleepers.0.iter().any(|(class, it)| {
+            ctx.now < it.waits_until
+                && it.fits
+                && !self.held.classes().contains_key(class)
+                && !it.size.fits(&left())
+        })
     }
 
     /// The most that such tasks may add, if sleeping services limit that.

@@ -196,6 +196,9 @@ impl Owner {
             );
             self.set_count(id, count, ctx);
             self.watch_target(id, ctx);
+            if let Some(job) = self.jobs.get(&id) {
+                self.targets.of(job).reserve(job, ctx);
+            }
         }
     }
 
@@ -212,11 +215,17 @@ impl Owner {
             is_complete && !self.workloads.has_moves(id),
         );
         let after = supervision.idle_for(job, may_sleep, ctx.now)?;
+        let is_early = Some(after) < job.spec.sizing.sleep_after_ms.map(Duration::from_millis);
+        let reason = if is_early {
+            ", so that another service can wake"
+        } else {
+            ""
+        };
         let placed: Vec<u32> = job.placed().map(|(index, _)| index).collect();
         self.scale_in(id, &placed, 0, ctx);
         supervision.scaler = None;
         let detail = format!(
-            "asleep after {} without a connection",
+            "asleep after {} without a connection{reason}",
             text::duration(after)
         );
         supervision

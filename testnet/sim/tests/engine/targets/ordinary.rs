@@ -289,3 +289,59 @@ fn a_refused_service_names_the_sleeper_and_does_not_delay_it() {
     world.request("web");
     assert!(world.run_until(2 * SECOND, |it| count(it) == 1));
 }
+
+#[test]
+fn an_idle_service_sleeps_early_for_one_that_wakes() {
+    let (mut world, nodes) = cluster(1, 1);
+    for name in ["web", "wiki"] {
+        let mut sizing = Sizing::default();
+        sizing.sleep_after_ms = Some(900_000);
+        let mut spec = job_for(&mut world, name, Workload::requests(APP, 0.0), sizing);
+        spec.need.cpu = 3_000;
+        world.submit(nodes[0], spec).unwrap();
+        world.run_for(17 * MINUTE);
+    }
+    let counts = |world: &World| ["web", "wiki"].map(|it| sizes(world, it).len());
+    for (name, expected) in [("wiki", [0, 1]), ("web", [1, 0]), ("wiki", [0, 1])] {
+        world.request(name);
+        assert!(
+            world.run_until(20 * SECOND, |it| counts(it) == expected),
+            "{name}"
+        );
+        assert!(
+            !world.run_until(2 * MINUTE, |it| counts(it) != expected),
+            "{name}"
+        );
+    }
+    world.change_workload("wiki", |it| it.rate = 1.0);
+    world.run_for(MINUTE);
+    world.request("web");
+    assert!(!world.run_until(5 * MINUTE, |it| counts(it) != [0, 1]));
+}
+
+#[test]
+fn routes_are_unmeasured_behind_an_older_ingress() {
+    for expected in [
+        (TargetState::Met, None),
+        (TargetState::Unmeasured, Some(Shortfall::OlderNode)),
+    ] {
+        let mut options = Options::new(2);
+        options.enable_sizing(1);
+        let label = starling_placement::Capability::TARGET_SOURCES.label;
+        if expected.1.is_some() {
+            options.machines[0].labels.retain(|key, _| key != label);
+        }
+        let mut world = World::new(1, options);
+        assert!(world.run_until(MINUTE, World::is_formed));
+        let mut sizing = automatic();
+        sizing.source.get_or_insert_default().routes = vec!["/api".into()];
+        let owner = world
+            .nodes()
+            .into_iter()
+            .find(|it| world.machines[it].fixed.labels.contains_key(label));
+        let job = serve(&mut world, owner.unwrap(), sizing, 2.0);
+        world.run_for(3 * MINUTE);
+        let status = status(&world, job);
+        assert_eq!((status.state, status.shortfall), expected);
+    }
+}
