@@ -56,7 +56,9 @@ pub(super) fn jobs(
     }
     let all = services(&chosen, &model, asked, context, problems);
     // Zero replicas disable a service.
-    let (mut all, off): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| it.job.count > 0);
+    let (mut all, off): (Vec<_>, Vec<_>) = all
+        .into_iter()
+        .partition(|it| it.job.count > 0 || it.job.max_count.is_some());
     absent
         .disabled
         .extend(off.iter().map(|it| it.name().to_owned()));

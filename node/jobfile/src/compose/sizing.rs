@@ -125,4 +125,26 @@ services:
         sizing.sleep_after_ms = Some(900_000);
         assert_eq!(spec_from_request(job).unwrap().sizing, sizing);
     }
+
+    #[test]
+    fn a_range_from_zero_does_not_disable_a_service() {
+        let text = "
+services:
+  redis: {image: x, restart: always}
+  worker:
+    image: x
+    restart: always
+    x-count: 0..4
+    x-target: {backlog: 10, service: redis, command: [redis-cli, llen, q]}
+";
+        let file = parse(&[("compose.yaml", text)], Asked::default()).unwrap();
+        let counts: Vec<_> = file
+            .jobs
+            .iter()
+            .map(|it| (it.job.count, it.job.max_count))
+            .collect();
+        assert_eq!(counts, [(1, None), (0, Some(4))]);
+        let without = text.replace("x-target", "x-unused");
+        assert!(parse(&[("compose.yaml", &without)], Asked::default()).is_err());
+    }
 }
