@@ -215,7 +215,9 @@ impl Shortfall {
                 "check the disks and services that the job waits for and its number of threads, or relax the target"
             }
             Self::Errors(_) => "check `starling logs` and the services that the job uses",
-            Self::NoBacklog => "see the error in `starling why`, and check `target.service`",
+            Self::NoBacklog => {
+                "check `target.service`; the job's decisions in `starling why` contain the error"
+            }
             Self::OlderNode => "upgrade the nodes that run an ingress or a client of the service",
             Self::NoReports => "check `starling nodes`, and that a node runs an ingress",
             Self::NoProgress => {

@@ -128,6 +128,7 @@ impl Host {
             let has_changed = self.size_task(task, &spec, ctx);
             self.learn_from_running(task, &spec);
             if has_changed
+                || (spec.sizing.may_sleep() && self.is_crowded(ctx))
                 || self
                     .meter(task)
                     .is_some_and(|meter| meter.is_due(report_interval(&spec.sizing)))

@@ -10,6 +10,7 @@ use starling_wire::Time;
 
 use crate::context::Ctx;
 use crate::host::Host;
+use crate::saved;
 use crate::sizing::RESERVE_INTERVAL;
 
 const MAX_SLEEPERS: usize = 1_024;
@@ -29,7 +30,47 @@ struct Sleeper {
     waits_until: Time,
 }
 
+impl Sleepers {
+    fn stored(&self) -> Vec<(ClassId, Resources)> {
+        self.0
+            .iter()
+            .filter(|(_, it)| it.applies)
+            .map(|(class, it)| (*class, it.size))
+            .collect()
+    }
+}
+
 impl Host {
+    /// Keeps the stored capacity until the owners have had time to ask again.
+    pub(crate) fn restore_sleepers(&mut self, stored: Vec<(ClassId, Resources)>, now: Time) {
+        let sleeper = |size| Sleeper {
+            size,
+            expires: now + 3 * RESERVE_INTERVAL,
+            fits: true,
+            applies: true,
+            waits_until: Time::ZERO,
+        };
+        self.sizer.sleepers.0 = stored
+            .into_iter()
+            .map(|(class, size)| (class, sleeper(size)))
+            .collect();
+    }
+
+    /// Forgets the services whose owners no longer ask, so that they do not return after a restart.
+    pub(crate) fn expire_sleepers(&mut self, ctx: &mut Ctx<'_>) {
+        let sleepers = &mut self.sizer.sleepers;
+        if sleepers
+            .0
+            .extract_if(.., |_, it| it.expires <= ctx.now)
+            .count()
+            > 0
+        {
+            ctx.fx
+                .saves
+                .push(saved::save_sleepers(&sleepers.stored()).lazy());
+        }
+    }
+
     /// The capacity that is left by the services which never sleep.
     fn unpledged(&self, ctx: &Ctx<'_>) -> Resources {
         let sleeps = |class| {
@@ -48,7 +89,8 @@ impl Host {
         })
     }
 
-    pub(crate) fn on_reserve(&mut self, class: ClassId, size: Resources, ctx: &Ctx<'_>) {
+    pub(crate) fn on_reserve(&mut self, class: ClassId, size: Resources, ctx: &mut Ctx<'_>) {
+        let stored = self.sizer.sleepers.stored();
         let runs = self.held.classes().contains_key(&class);
         let fits = runs || size.fits(&self.unpledged(ctx));
         let all = &mut self.sizer.sleepers.0;
@@ -68,15 +110,15 @@ impl Host {
                 },
             );
         }
+        let rows = self.sizer.sleepers.stored();
+        if rows != stored {
+            ctx.fx.saves.push(saved::save_sleepers(&rows).lazy());
+        }
     }
 
-    pub(crate) fn on_waking(&mut self, class: ClassId, ctx: &mut Ctx<'_>) {
+    pub(crate) fn on_waking(&mut self, class: ClassId, now: Time) {
         if let Some(sleeper) = self.sizer.sleepers.0.get_mut(&class) {
-            sleeper.waits_until = ctx.now + RESERVE_INTERVAL;
-        }
-        if self.is_crowded(ctx) {
-            let tasks: Vec<_> = self.held.open().map(|(task, _)| *task).collect();
-            self.report_usage(tasks, ctx);
+            sleeper.waits_until = now + RESERVE_INTERVAL;
         }
     }
 
@@ -93,7 +135,7 @@ impl Host {
         };
         self.sizer.sleepers.0.iter().any(|(class, it)| {
             ctx.now < it.waits_until
-                && it.fits
+                && it.size.fits(&self.unpledged(ctx))
                 && !self.held.classes().contains_key(class)
                 && !it.size.fits(&left())
         })

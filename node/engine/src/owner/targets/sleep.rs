@@ -52,12 +52,11 @@ pub(super) fn only_host(job: &Job, ctx: &Ctx<'_>) -> Option<NodeId> {
 impl Supervision {
     /// Asks that host to keep the capacity with which the service wakes.
     pub(super) fn reserve(&mut self, job: &Job, ctx: &mut Ctx<'_>) -> Option<()> {
-        let has_run = self.next_reserve > Time::ZERO || job.counts.running > 0 || job.is_asleep();
         let (is_due, is_waking) = (
             self.next_reserve <= ctx.now,
             job.wanted() > 0 && job.placed_count() == 0,
         );
-        if !(is_due || is_waking) || !ctx.is_admin(&ctx.me) || !has_run {
+        if !(is_due || is_waking) || !ctx.is_admin(&ctx.me) {
             return None;
         }
         if is_due {
