@@ -173,7 +173,6 @@ impl Engine {
         }
         let held = saved::held_by(self.gossip.me(), &saved.held, &read.jobs);
         let (owner, host, mut ctx) = self.split(now, fx);
-        host.restore_sleepers(read.sleepers, now);
         host.restore(
             read.held,
             read.specs,
@@ -224,7 +223,6 @@ impl Engine {
                 let (_, host, mut ctx) = self.split(now, fx);
                 host.check_slowdowns(&mut ctx);
                 host.reclaim(&mut ctx);
-                host.expire_sleepers(&mut ctx);
                 self.load_changed(now, fx);
             }
             Input::CpuTimes(times) => {
