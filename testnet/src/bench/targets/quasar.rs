@@ -31,8 +31,8 @@ const INGRESSES: usize = 2;
 const DEMAND: [f64; 3] = [0.4, 0.4, 0.1];
 /// The mean slowdown by interference that the ideal sizes allow for.
 const SLOWDOWN: f64 = 1.1;
-/// Seconds until every node knows all others, and the first job arrives.
-const FORMED: f64 = 120.0;
+/// Seconds until every node knows all others, and the first job arrives. The gossip budget limits how fast 200 nodes meet.
+const FORMED: f64 = 360.0;
 /// Seconds during which jobs arrive. Services arrive in the first quarter, and run until the end.
 const ARRIVALS: f64 = 1_200.0;
 /// The range of a batch job's deadline, and of a best-effort job's run time, in seconds.
@@ -324,6 +324,10 @@ impl Experiment {
             ) = (false, false);
         }
         let mut cluster = Cluster::start(self.seed, options);
+        while !cluster.world.is_formed() && cluster.now() < FORMED {
+            cluster.advance(cluster.now() + 10.0);
+        }
+        let formed = cluster.now();
         cluster.advance(FORMED);
         if !cluster.world.is_formed() {
             return Err(format!("the cluster did not form in {FORMED} s"));
@@ -410,11 +414,17 @@ impl Experiment {
         let [reserved, used, best_effort] = [0, 1, 2]
             .map(|at| (usage[1][at] - usage[0][at]) / (steady[1] - steady[0]) / self.cores());
         let by_kind = [&services, &batches].map(|list| mean(list.iter().copied()));
+        let met = share(all().map(|it| it >= 1.0));
+        let [performance, jobs, cpu] = [mean(all()), met, used + best_effort].map(|it| 100.0 * it);
+        eprintln!(
+            "  seed {}: formed in {formed:.0} s, performance {performance:.2}%, jobs met {jobs:.1}%, CPU used {cpu:.1}%",
+            self.seed
+        );
         Ok([
             mean(all()),
             by_kind[0],
             by_kind[1],
-            share(all().map(|it| it >= 1.0)),
+            met,
             used + best_effort,
             used,
             reserved,
@@ -444,15 +454,17 @@ pub(super) fn measure(args: &Args) -> Result<Table, String> {
         args.seeds(1).map(|seed| Experiment::draw(seed, nodes)),
     );
     let experiments: Vec<_> = experiments.collect();
+    // Reservations overload the cluster, which is slow to simulate, so they come last.
     for (name, policy) in [
-        ("guessed reservations, least loaded", Policy::Guessed),
-        ("informed reservations, least loaded", Policy::Informed),
-        ("HPA, and informed batch jobs", Policy::Autoscaled),
-        ("starling, classes off", Policy::Targets(Classes::Off)),
-        ("starling, classes given", Policy::Targets(Classes::Given)),
         (STARLING, Policy::Targets(Classes::Learned)),
+        ("starling, classes given", Policy::Targets(Classes::Given)),
+        ("starling, classes off", Policy::Targets(Classes::Off)),
+        ("HPA, and informed batch jobs", Policy::Autoscaled),
+        ("informed reservations, least loaded", Policy::Informed),
+        ("guessed reservations, least loaded", Policy::Guessed),
     ] {
         if name == STARLING || !args.no_baselines {
+            eprintln!("{name}");
             let runs: Result<Vec<_>, _> =
                 experiments.iter().map(|it| it.run(policy, args)).collect();
             table.add_runs(&case, name, &runs?);
