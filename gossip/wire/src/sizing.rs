@@ -116,6 +116,9 @@ pub struct UsageReport {
     /// The bytes that it has read, written or sent.
     #[serde(rename = "b", skip_serializing_if = "is_default")]
     pub io_bytes: u64,
+    /// Whether a service that is waking waits for capacity on its host.
+    #[serde(rename = "y", skip_serializing_if = "is_default")]
+    pub is_crowded: bool,
 }
 
 /// The state of a job's controller that its other owners need after a takeover.
@@ -198,6 +201,9 @@ pub enum SizingMessage {
     /// Asks the only possible host of a service that may sleep to keep the capacity for its class. Since protocol 13.
     #[serde(rename = "k")]
     Reserve(ClassId, Resources),
+    /// Notifies that host that the service is awake and has no task. Since protocol 13.
+    #[serde(rename = "n")]
+    Waking(ClassId),
 }
 
 impl From<SizingMessage> for JobMessage {

@@ -155,7 +155,9 @@ pub(crate) fn facts(page: &mut Page, job: &JobRequest, view: &PerformanceView, n
         let measured = output::count(view.minutes_measured.into(), "measured minute");
         page.fact("met", &format!("in {} of {measured}", view.minutes_met));
     }
-    if let Some(calculation) = &view.need {
+    if let Some(calculation) = &view.need
+        && target.kind.is_some()
+    {
         page.fact("need", &need(calculation, target.kind));
     }
     if let Some(requests) = view.requests {

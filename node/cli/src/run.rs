@@ -184,7 +184,7 @@ pub struct RunArgs {
 #[command(next_help_heading = "Performance targets")]
 struct TargetArgs {
     /// Performance to reach: p95=200ms (latency), rate=500 (progress per second), finish=2h or backlog=10 (queued
-    /// items per task). Further keys follow after commas: backlog=10,service=redis,command=SCRIPT
+    /// items per task). Further keys follow after commas, with `command` last: backlog=10,service=redis,command=SCRIPT
     #[arg(long, value_name = "KIND=VALUE", value_parser = values::target)]
     target: Option<TargetRequest>,
     /// Source of a task's progress: a file that it reads from start to end (file=in.tar), or the amounts that it writes

@@ -173,6 +173,7 @@ impl Engine {
         }
         let held = saved::held_by(self.gossip.me(), &saved.held, &read.jobs);
         let (owner, host, mut ctx) = self.split(now, fx);
+        host.restore_sleepers(read.sleepers, now);
         host.restore(
             read.held,
             read.specs,

@@ -261,6 +261,7 @@ impl Host {
         self.timeout_tick(ctx);
         self.framework_tick(ctx);
         self.lease_tick(ctx);
+        self.expire_sleepers(ctx);
         if self.drain.next_deadline().is_some_and(|at| at <= ctx.now) {
             self.evacuate(ctx);
         }
@@ -274,6 +275,7 @@ impl Host {
             self.leases.next_deadline(),
             self.monitor.next_deadline(),
             self.drain.next_deadline(),
+            self.next_sleeper_expiry(),
         ]
         .into_iter()
         .flatten()

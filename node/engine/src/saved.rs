@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_gossip::Seed;
 use starling_placement::items::AssignedItem;
-use starling_placement::{Priority, Resources};
+use starling_placement::{ClassId, Priority, Resources};
 use starling_wire::declared::Entry;
 use starling_wire::removals::Removal;
 use starling_wire::sharing::ProjectEntry;
@@ -65,6 +65,7 @@ const INCARNATION: &[u8] = b"m/incarnation";
 const SEEDS_KEY: &[u8] = b"m/book";
 const PARTITIONS_KEY: &[u8] = b"m/cuts";
 const REMOVALS_KEY: &[u8] = b"m/removed";
+const SLEEPERS_KEY: &[u8] = b"m/sleepers";
 const DRAINING: &[u8] = b"m/draining";
 const DRAIN_DEADLINE: &[u8] = b"m/drain-deadline";
 
@@ -188,6 +189,8 @@ pub(crate) const MAX_NOTE: usize = 32 << 10;
 pub(crate) struct Read {
     pub(crate) incarnation: u32,
     pub(crate) seeds: Vec<Seed>,
+    /// The capacity that is kept for sleeping services.
+    pub(crate) sleepers: Vec<(ClassId, Resources)>,
     pub(crate) draining: bool,
     pub(crate) drain_deadline: Option<Time>,
     pub(crate) jobs: BTreeMap<JobId, Job>,
@@ -229,6 +232,9 @@ impl Saved {
                     read.partitions = value_of(value, "partitions").unwrap_or_default()
                 }
                 (REMOVALS_KEY, _) => read.removals = value_of(value, "removed nodes")?,
+                (SLEEPERS_KEY, _) => {
+                    read.sleepers = value_of(value, "sleepers").unwrap_or_default()
+                }
                 (DRAINING, _) => read.draining = value_of(value, "draining mark")?,
                 (DRAIN_DEADLINE, _) => {
                     read.drain_deadline = Some(value_of(value, "drain deadline")?);
@@ -348,6 +354,10 @@ pub(crate) fn save_partitions(partitions: &VecDeque<PartitionRecord>) -> Save {
 
 pub(crate) fn save_removals(entries: &[Removal]) -> Save {
     put(REMOVALS_KEY.to_vec(), &entries)
+}
+
+pub(crate) fn save_sleepers(sleepers: &[(ClassId, Resources)]) -> Save {
+    put(SLEEPERS_KEY.to_vec(), &sleepers)
 }
 
 pub(crate) fn save_draining(on: bool, deadline: Option<Time>) -> [Save; 2] {

@@ -37,6 +37,11 @@ const USUAL_MARGIN: f64 = 0.6;
 const FIRST_MARGIN: f64 = 1.3;
 const MIN_MARGIN: f64 = 0.3;
 const MAX_MARGIN: f64 = 4.0;
+/// A task with a lower knee, in cores, has workers that wait. Its knee is its best moment, and it can hardly grow. So the
+/// service keeps at least this margin, and this part of its load to spare.
+const WAITING_KNEE: f64 = 0.9;
+const WAITING_MARGIN: f64 = 0.9;
+const WAITING_SPARE: f64 = 0.55;
 /// Number of missed windows with ample capacity after which more CPU is known not to help. The longest count twice.
 const FUTILE_WINDOWS: u32 = 6;
 /// Seconds after which more CPU is tried again.
@@ -482,7 +487,13 @@ impl ServiceController {
     fn requirement(&mut self, overdue: f64, background: f64) -> Requirement {
         let Tuning { margin, knee, cost } = self.tuning;
         let load = self.rate * cost.unwrap_or(0.0);
-        let bursts = margin * libm::sqrt(load * knee.map_or(1.0, |knee| knee.min(1.0)));
+        let deviation = libm::sqrt(load * knee.map_or(1.0, |knee| knee.min(1.0)));
+        let bursts = match self.goal {
+            Goal::Latency(_) if knee.is_some_and(|knee| knee < WAITING_KNEE) => {
+                (margin.max(WAITING_MARGIN) * deviation).max(WAITING_SPARE * load)
+            }
+            _ => margin * deviation,
+        };
         let backlog = load.min(overdue * cost.unwrap_or(0.0) / CATCH_UP);
         let cores = (self.idle_use + load + bursts + backlog).max(background);
         if self.peaks.len() == HOLD_STEPS {

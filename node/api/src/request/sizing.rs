@@ -76,7 +76,9 @@ impl TargetRequest {
             "routes" => self.routes.push(value.into()),
             "backlog" => self.backlog = Some(value.parse().map_err(|_| invalid())?),
             "service" => self.service = Some(value.into()),
-            "command" => self.command = ["sh", "-c", value].map(str::to_owned).into(),
+            "command" if !value.trim().is_empty() => {
+                self.command = ["sh", "-c", value].map(str::to_owned).into()
+            }
             "metric" => self.metric = Some(value.into()),
             "port" => self.port = Some(value.parse().map_err(|_| invalid())?),
             "path" => self.path = Some(value.into()),
@@ -91,7 +93,7 @@ fn invalid_target(text: &str) -> ApiError {
     ApiError::invalid(
         "target",
         problem,
-        "use, for example, p95=200ms, rate=500 or finish=2h",
+        "use, for example, p95=200ms, rate=500 or finish=2h; further keys follow after commas, such as by_name=true or routes=/a,routes=/b",
     )
 }
 

@@ -119,7 +119,9 @@ const fn refusal_text(refusal: Refusal) -> &'static str {
         Refusal::Draining => "the node is draining",
         Refusal::Stale => "the node has a newer placement of this task",
         Refusal::Constraint => "the node's labels do not match the constraints",
-        Refusal::Slowed => "a task on the node would exceed its slowdown limit",
+        Refusal::Slowed => {
+            "the node keeps its free capacity, for a slowdown limit, a sleeping service or a task of unknown size"
+        }
         Refusal::Changed => "tasks placed on the node since the offer would slow this task",
     }
 }

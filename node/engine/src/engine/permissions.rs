@@ -192,7 +192,7 @@ impl<'a> Screen<'a> {
             // The host compares the sender with the task's owner.
             SizingMessage::Resize { .. } => true,
             // The host cannot verify a job of which it has no task.
-            SizingMessage::Reserve(..) => false,
+            SizingMessage::Reserve(..) | SizingMessage::Waking(_) => false,
             SizingMessage::Usage { job, items, .. } => {
                 let job = *job;
                 items.retain(|it| {

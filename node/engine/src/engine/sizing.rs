@@ -68,7 +68,8 @@ impl Engine {
                 size,
             } => host.on_resize(from, (task, epoch), (seq, size), &mut ctx),
             SizingMessage::Settings(job, sizing) => host.on_settings(job, &sizing, &mut ctx),
-            SizingMessage::Reserve(class, size) => host.on_reserve(class, size, &ctx),
+            SizingMessage::Reserve(class, size) => host.on_reserve(class, size, &mut ctx),
+            SizingMessage::Waking(class) => host.on_waking(class, ctx.now),
             SizingMessage::Wake(job) => owner.wake(job, &mut ctx),
         }
     }

@@ -128,6 +128,7 @@ impl Host {
             let has_changed = self.size_task(task, &spec, ctx);
             self.learn_from_running(task, &spec);
             if has_changed
+                || (spec.sizing.may_sleep() && self.is_crowded(ctx))
                 || self
                     .meter(task)
                     .is_some_and(|meter| meter.is_due(report_interval(&spec.sizing)))
@@ -392,6 +393,7 @@ impl Host {
                 continue;
             };
             let spare = self.spare_for(task, ctx).cpu;
+            let is_crowded = spec.sizing.may_sleep() && self.is_crowded(ctx);
             let held = self.held.get_mut(&task).filter(|held| !held.is_finished());
             let Some(held) = held.filter(|held| ctx.is_alive(&held.owner())) else {
                 continue;
@@ -399,6 +401,7 @@ impl Host {
             let size = held.demand().resources;
             let mut report = held.usage.get_or_insert_default().report(size, ctx.now);
             (report.index, report.epoch, report.spare) = (task.index, held.epoch, spare);
+            report.is_crowded = is_crowded;
             batches
                 .entry((held.owner(), task.job, spec.sizing.changed))
                 .or_default()

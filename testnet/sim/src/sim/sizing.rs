@@ -33,6 +33,8 @@ const REPORT_DELAY: usize = 8;
 /// After this time of constant conditions, the count changes at most [`MAX_CHANGES`] times in each such period.
 const SETTLING: Duration = Duration::from_secs(600);
 const MAX_CHANGES: usize = 4;
+/// The idle time that suffices for sleep while another sleeper waits for capacity.
+const EARLY_SLEEP: Duration = Duration::from_secs(10);
 
 /// The history that the checks need.
 #[derive(Default)]
@@ -48,6 +50,8 @@ pub(super) struct SizingAudit {
     silences: BTreeMap<u32, (Time, Time, Option<Time>)>,
     /// For each workload, the time of its last request as of each recent second.
     requests: BTreeMap<String, VecDeque<Option<f64>>>,
+    /// When each service that may sleep was last seen waiting for its first task.
+    waking: BTreeMap<JobId, Time>,
     /// The number of consecutive seconds for which a host has been wrong about a size.
     mismatches: BTreeMap<Placement, usize>,
     /// The highest sequence number that a generation of a daemon has received for a placement.
@@ -381,17 +385,47 @@ impl World {
         }
     }
 
+    /// The services that may sleep, are awake and have no task.
+    fn waking(&self) -> impl Iterator<Item = JobId> {
+        let jobs = self
+            .machines
+            .iter()
+            .flat_map(|it| &it.engine)
+            .flat_map(|it| it.jobs());
+        jobs.filter(|job| {
+            job.state == JobState::Active
+                && job.spec.sizing.may_sleep()
+                && job.wanted() > 0
+                && job.counts.running == 0
+        })
+        .map(|job| job.id)
+    }
+
+    /// The time without requests after which a service may sleep.
+    fn required_idle_time(&self, job: &Job) -> Option<Duration> {
+        let idle = Duration::from_millis(job.spec.sizing.sleep_after_ms?);
+        let recent = self
+            .sizing
+            .waking
+            .iter()
+            .filter(|(_, at)| self.now.since(**at) <= SILENCE);
+        let another_waits = recent
+            .map(|(id, _)| *id)
+            .chain(self.waking())
+            .any(|id| id != job.id);
+        Some(if another_waits {
+            idle.min(EARLY_SLEEP)
+        } else {
+            idle
+        })
+    }
+
     fn missing_data(&self, at: u32, job: &Job) -> Option<String> {
         let load = &self.loads.list[self.load_of(&job.spec)?];
         if job.is_asleep() && load.workload.queue > Some(0.0) {
             return Some("its queue has items".to_owned());
         }
-        let idle = job
-            .spec
-            .sizing
-            .sleep_after_ms
-            .filter(|_| job.is_asleep())
-            .map(Duration::from_millis);
+        let idle = self.required_idle_time(job).filter(|_| job.is_asleep());
         let hold = idle.map_or(HOLD, |idle| idle.saturating_sub(SILENCE).min(HOLD));
         let hosts = load
             .instances
@@ -454,6 +488,8 @@ impl World {
             recent.push_back(load.service.last_request);
             recent.drain(..recent.len().saturating_sub(REPORT_DELAY));
         }
+        let waking: Vec<_> = self.waking().map(|id| (id, now)).collect();
+        self.sizing.waking.extend(waking);
         let mut acting = Vec::new();
         for (at, machine) in (0..).zip(&self.machines) {
             if self.loads.hosts[at as usize].is_silent {

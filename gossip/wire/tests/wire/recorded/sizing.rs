@@ -42,6 +42,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         at: Time(8),
         cpu_ms: 1_500,
         io_bytes: 0,
+        is_crowded: false,
         progress: 4_000,
         counts,
         latencies: latencies.clone(),
@@ -103,6 +104,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
             M::Settings(job, sizing(PerformanceTarget::Finish(7_200_000))),
         ),
         ("wake", M::Wake(job)),
+        ("waking", M::Waking(starling_placement::ClassId(7))),
         ("reserve", M::Reserve(starling_placement::ClassId(7), size)),
         (
             "traffic-untimed",

@@ -79,6 +79,8 @@ impl Owner {
             );
         }
         let supervision = self.targets.of(job);
+        // A job with a target is evaluated often enough, and at a fixed period.
+        let is_urgent = job.spec.sizing.target.is_none() && items.iter().any(|it| it.is_crowded);
         for report in items.into_iter().take(MAX_TASKS) {
             let key = (report.index, report.epoch);
             supervision.record.add_latencies(&report.latencies);
@@ -90,6 +92,9 @@ impl Owner {
             }
         }
         self.watch_target(id, ctx);
+        if is_urgent {
+            self.on_target_due(id, ctx);
+        }
     }
 
     pub(in crate::owner) fn on_target_due(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
@@ -128,7 +133,10 @@ impl Owner {
         self.targets.jobs.insert(id, supervision);
         // A sleeping service needs no timer once its chart shows that, unless it has a queue or capacity to keep.
         let is_dormant = |job: &Job| {
-            job.is_asleep() && !job.spec.sizing.has_backlog() && only_host(job, ctx).is_none()
+            job.is_asleep()
+                && !job.spec.sizing.has_backlog()
+                && only_host(job, ctx).is_none()
+                && possible_hosts(&job.spec, ctx.gossip).next().is_some()
         };
         if sample.tasks > 0 || !self.jobs.get(&id).is_some_and(is_dormant) {
             self.watch_target(id, ctx);
@@ -196,6 +204,9 @@ impl Owner {
             );
             self.set_count(id, count, ctx);
             self.watch_target(id, ctx);
+            if let Some(job) = self.jobs.get(&id) {
+                self.targets.of(job).reserve(job, ctx);
+            }
         }
     }
 
@@ -212,11 +223,17 @@ impl Owner {
             is_complete && !self.workloads.has_moves(id),
         );
         let after = supervision.idle_for(job, may_sleep, ctx.now)?;
+        let is_early = Some(after) < job.spec.sizing.sleep_after_ms.map(Duration::from_millis);
+        let reason = if is_early {
+            ", so that another service can wake"
+        } else {
+            ""
+        };
         let placed: Vec<u32> = job.placed().map(|(index, _)| index).collect();
         self.scale_in(id, &placed, 0, ctx);
         supervision.scaler = None;
         let detail = format!(
-            "asleep after {} without a connection",
+            "asleep after {} without a connection{reason}",
             text::duration(after)
         );
         supervision

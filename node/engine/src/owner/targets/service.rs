@@ -5,10 +5,10 @@ mod moves;
 
 use std::time::Duration;
 
-use starling_placement::ClassId;
 use starling_placement::sizing::{
     Activity, Goal, Limits, Replica, Requirement, ServiceController, Tuning, millis,
 };
+use starling_placement::{Capability, ClassId};
 use starling_wire::sizing::Calibration;
 use starling_wire::{JobId, NodeId, PerformanceTarget, Time};
 
@@ -40,6 +40,8 @@ pub(super) struct Scaler {
     /// Since when hosts have refused growth, and since when no task has been measured.
     refused_since: Option<Time>,
     silent_since: Option<Time>,
+    /// Whether some of the timed requests are not those that the target selects.
+    is_mistimed: bool,
     next_move: Time,
     moves: u32,
     next_replication: Time,
@@ -85,6 +87,7 @@ impl Scaler {
             settled: None,
             refused_since: None,
             silent_since: None,
+            is_mistimed: false,
             next_move: now + MINUTE,
             moves: 0,
             next_replication: now,
@@ -123,6 +126,7 @@ impl Scaler {
             _ if self.silent_since.is_some_and(|since| since + MINUTE <= now) => {
                 (TargetState::Unmeasured, Some(Shortfall::NoReports))
             }
+            _ if self.is_mistimed => (TargetState::Unmeasured, Some(Shortfall::OlderNode)),
             _ if errors.is_some() => (TargetState::NotMet, errors.map(Shortfall::Errors)),
             None => (TargetState::Learning, None),
             Some(0.0) => (TargetState::Met, None),
@@ -169,14 +173,14 @@ fn activity(job: &Job, meters: &Meters, goal: Goal, ctx: &Ctx<'_>) -> Vec<(u32, 
 
 /// Records the measured value of one period. Returns whether the tasks can be measured.
 fn measure(
-    goal: Goal,
+    scaler: &Scaler,
     tasks: &[(u32, Activity)],
     supervision: &mut Supervision,
     sample: &mut TargetSample,
 ) -> bool {
     let sum = |of: fn(&Activity) -> f64| tasks.iter().map(|(_, task)| of(task)).sum::<f64>();
     let (record, meters) = (&mut supervision.record, &supervision.meters);
-    if let Goal::Rate(rate) = goal {
+    if let Goal::Rate(rate) = scaler.controller.goal() {
         let done = sum(|it| it.done) / ServiceController::PERIOD.as_secs_f64();
         sample.measured = (!tasks.is_empty()).then_some(done);
         record.judge(sample.at, rate, 0.98 * rate - done);
@@ -185,12 +189,14 @@ fn measure(
             .any(|(_, meter, _)| meter.report.progress > 0);
     }
     let arrived = sum(|it| it.arrived);
-    sample.measured = record.take_p95();
-    record.judge(
-        sample.at,
-        arrived,
-        sum(|it| it.slow + it.errors) - 0.05 * arrived,
-    );
+    sample.measured = record.take_p95().filter(|_| !scaler.is_mistimed);
+    if !scaler.is_mistimed {
+        record.judge(
+            sample.at,
+            arrived,
+            sum(|it| it.slow + it.errors) - 0.05 * arrived,
+        );
+    }
     !tasks.is_empty() && !meters.sources().is_empty()
 }
 
@@ -265,7 +271,15 @@ impl Supervision {
             return None;
         }
         let tasks = activity(job, &self.meters, goal, ctx);
-        let is_measured = measure(goal, &tasks, self, sample);
+        let is_older = |node| {
+            ctx.gossip
+                .member(&node)
+                .and_then(|it| it.fixed)
+                .is_some_and(|it| !it.labels.contains_key(Capability::TARGET_SOURCES.label))
+        };
+        scaler.is_mistimed =
+            job.spec.sizing.source.is_some() && self.meters.sources().into_iter().any(is_older);
+        let is_measured = measure(&scaler, &tasks, self, sample);
         if !is_complete || !is_measured {
             scaler.interrupt();
         }

@@ -51,8 +51,10 @@ fn largest_first_size(spec: &JobSpec, cpu: u32, count: u32, ctx: &Ctx<'_>) -> Re
     let mut most = capacities.max_by_key(|it| it.cpu).unwrap_or(spec.need);
     most.cpu = most.cpu.min(free.unwrap_or(0).max(cpu / 4));
     if spec.priority() > Priority::Batch && spec.replaces.is_none() {
-        // A guess must not preempt other tasks.
-        most.cpu = most.cpu.min(free_size(&hosts, cpu, count));
+        // A guess must not preempt other tasks, and it leaves as much again for the next job.
+        most.cpu = most
+            .cpu
+            .min(free_size(&hosts, cpu, count.saturating_mul(2)));
     }
     let quota = ctx.projects.quota(&spec.project);
     for (name, amount) in quota.iter().flat_map(|quota| quota.iter()) {

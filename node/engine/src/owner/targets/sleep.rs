@@ -19,6 +19,8 @@ use crate::versions::knows_v13;
 const BUSY: f64 = 0.05;
 /// So is one with a task that moves this many bytes per second. Health checks and logs stay below it.
 const BUSY_BYTES: f64 = 100_000.0;
+/// A service sleeps after this idle time if another needs its capacity in order to wake.
+const EARLY_SLEEP: Duration = Duration::from_secs(10);
 
 impl Rates {
     /// Whether a task computes or moves data.
@@ -50,22 +52,32 @@ pub(super) fn only_host(job: &Job, ctx: &Ctx<'_>) -> Option<NodeId> {
 impl Supervision {
     /// Asks that host to keep the capacity with which the service wakes.
     pub(super) fn reserve(&mut self, job: &Job, ctx: &mut Ctx<'_>) -> Option<()> {
-        let has_run = self.next_reserve > Time::ZERO || job.counts.running > 0 || job.is_asleep();
-        if ctx.now < self.next_reserve || !ctx.is_admin(&ctx.me) || !has_run {
+        let (is_due, is_waking) = (
+            self.next_reserve <= ctx.now,
+            job.wanted() > 0 && job.placed_count() == 0,
+        );
+        if !(is_due || is_waking) || !ctx.is_admin(&ctx.me) {
             return None;
         }
-        self.next_reserve = ctx.now + RESERVE_INTERVAL;
+        if is_due {
+            self.next_reserve = ctx.now + RESERVE_INTERVAL;
+        }
         let host = only_host(job, ctx).filter(|it| ctx.is_alive(it))?;
         ctx.gossip.member(&host)?.fixed.filter(|it| knows_v13(it))?;
         let need = least_need_of(&job.spec);
-        ctx.send(
-            host,
-            SizingMessage::Reserve(need.class, need.resources).into(),
-        );
+        if is_due {
+            ctx.send(
+                host,
+                SizingMessage::Reserve(need.class, need.resources).into(),
+            );
+        }
+        if is_waking {
+            ctx.send(host, SizingMessage::Waking(need.class).into());
+        }
         Some(())
     }
 
-    /// The service's `sleep_after`, once it has been idle for that long.
+    /// The idle time after which the service sleeps, once that has passed.
     pub(super) fn idle_for(&mut self, job: &Job, may_sleep: bool, now: Time) -> Option<Duration> {
         let (after, meters) = (job.spec.sizing.sleep_after_ms?, &self.meters);
         let has_traffic = meters.active().any(|(_, meter, rates)| {
@@ -80,7 +92,10 @@ impl Supervision {
             self.idle_since = None;
             return None;
         }
-        let after = Duration::from_millis(after);
+        let mut after = Duration::from_millis(after);
+        if meters.active().any(|(_, meter, _)| meter.report.is_crowded) {
+            after = after.min(EARLY_SLEEP);
+        }
         let known_until = meters.active().map(|(_, meter, _)| meter.heard).min();
         if known_until < Some(*self.idle_since.get_or_insert(now) + after) {
             return None;

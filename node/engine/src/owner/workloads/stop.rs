@@ -50,7 +50,13 @@ impl Owner {
             Target::Job(id) => (id, self.stoppable_job(id)?),
             Target::Task(task) => (task.job, vec![self.stoppable_task(task)?]),
         };
-        let stopping = u32::try_from(indices.len()).unwrap_or(u32::MAX);
+        // The slots above the count of a service are not tasks to its user.
+        let most = self
+            .jobs
+            .get(&id)
+            .filter(|job| is_service(&job.spec))
+            .map_or(u32::MAX, |job| job.wanted().max(job.placed_count()));
+        let stopping = u32::try_from(indices.len()).unwrap_or(u32::MAX).min(most);
         if !self.is_acting(id, ctx.me) {
             self.pass_stop(id, target, &indices, ctx);
             return Ok(Reply::Stopping(stopping));

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use starling_engine::Command;
+use starling_engine::sizing::SizingInput;
+use starling_engine::{Command, Input};
 use starling_wire::NodeId;
 
 use super::plan::Step;
@@ -77,6 +78,10 @@ impl Run<'_> {
                 world.kill(node, false);
                 world.boot(node);
             }
+            "calibrate" => world.input(
+                node,
+                Input::Sizing(SizingInput::Calibration(step.duration())),
+            ),
             "pause" => world.pause(node, step.duration()),
             "stall" => world.stall(node, step.duration()),
             "disk-full" => world.machines.get_mut(&node)?.disk.condition = Condition::Refuses,

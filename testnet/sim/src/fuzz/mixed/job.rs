@@ -174,6 +174,9 @@ fn sizing(step: &Step) -> Sizing {
         "worker" => PerformanceTarget::Rate(u64::from(step.number("rate")) * 1_000),
         _ => PerformanceTarget::Finish(60_000),
     });
+    if step.has("routes") {
+        sizing.source.get_or_insert_default().routes = vec!["/api".into()];
+    }
     if step.has("backlog") {
         (sizing.target, sizing.count) = (
             Some(PerformanceTarget::Backlog(10)),

@@ -62,3 +62,19 @@ fn a_pinned_count_ignores_the_queue() {
         assert_eq!(count_after(&mut world, Some(items), 120), count as usize);
     }
 }
+
+#[test]
+fn a_stop_does_not_count_unused_slots() {
+    let (mut world, job) = idle_worker();
+    assert_eq!(count_after(&mut world, Some(100.0), 6), 4);
+    assert_eq!(count_after(&mut world, Some(0.0), 180), 0);
+    let request = world.command(
+        acting(&world, job).actor,
+        Command::Stop(starling_engine::Target::Job(job)),
+    );
+    world.run_for(SECOND);
+    assert!(matches!(
+        world.replies[&request],
+        Ok(starling_engine::Reply::Stopping(0))
+    ));
+}

@@ -289,3 +289,125 @@ fn a_refused_service_names_the_sleeper_and_does_not_delay_it() {
     world.request("web");
     assert!(world.run_until(2 * SECOND, |it| count(it) == 1));
 }
+
+#[test]
+fn an_idle_service_sleeps_early_for_one_that_wakes() {
+    let (mut world, nodes) = cluster(1, 1);
+    for name in ["web", "wiki"] {
+        let mut sizing = Sizing::default();
+        sizing.sleep_after_ms = Some(900_000);
+        let mut spec = job_for(&mut world, name, Workload::requests(APP, 0.0), sizing);
+        spec.need.cpu = 3_000;
+        world.submit(nodes[0], spec).unwrap();
+        world.run_for(17 * MINUTE);
+    }
+    let counts = |world: &World| ["web", "wiki"].map(|it| sizes(world, it).len());
+    for (name, expected, seconds, reloads) in [
+        ("web", [1, 0], 120, false),
+        ("wiki", [0, 1], 5, false),
+        ("web", [1, 0], 20, true),
+        ("wiki", [0, 1], 120, false),
+    ] {
+        world.request(name);
+        assert!(
+            world.run_until(20 * SECOND, |it| counts(it) == expected),
+            "{name}"
+        );
+        assert!(
+            !world.run_until(seconds * SECOND, |it| counts(it) != expected),
+            "{name}"
+        );
+        if reloads {
+            reload(&mut world, nodes[0]);
+        }
+    }
+    world.change_workload("wiki", |it| it.rate = 1.0);
+    world.run_for(MINUTE);
+    world.request("web");
+    assert!(!world.run_until(5 * MINUTE, |it| counts(it) != [0, 1]));
+}
+
+#[test]
+fn routes_are_unmeasured_behind_an_older_ingress() {
+    for expected in [
+        (TargetState::Met, None),
+        (TargetState::Unmeasured, Some(Shortfall::OlderNode)),
+    ] {
+        let mut options = Options::new(2);
+        options.enable_sizing(1);
+        let label = starling_placement::Capability::TARGET_SOURCES.label;
+        if expected.1.is_some() {
+            options.machines[0].labels.retain(|(key, _)| key != label);
+        }
+        let mut world = World::new(1, options);
+        assert!(world.run_until(MINUTE, World::is_formed));
+        let mut sizing = automatic();
+        sizing.source.get_or_insert_default().routes = vec!["/api".into()];
+        let owner = world
+            .nodes()
+            .into_iter()
+            .find(|it| world.machines[it].fixed.labels.contains_key(label));
+        let job = serve(&mut world, owner.unwrap(), sizing, 2.0);
+        world.run_for(3 * MINUTE);
+        let status = status(&world, job);
+        assert_eq!((status.state, status.shortfall), expected);
+    }
+}
+
+fn reload(world: &mut World, node: NodeId) {
+    world.kill(node, false);
+    world.boot(node);
+    world.run_for(5 * SECOND);
+}
+
+#[test]
+fn a_reload_keeps_the_capacity_of_a_sleeper_until_it_is_stopped() {
+    let (mut world, nodes) = cluster(1, 1);
+    let web = serve(&mut world, nodes[0], sleeping(), 0.0);
+    world.run_for(10 * MINUTE);
+    let mut spec = job_for(
+        &mut world,
+        "large",
+        Workload::requests(APP, 0.0),
+        Sizing::default(),
+    );
+    spec.need.cpu = 3_500;
+    let large = world.submit(nodes[0], spec.clone()).unwrap();
+    world.run_for(10 * SECOND);
+    reload(&mut world, nodes[0]);
+    let runs = |world: &World| !sizes(world, "large").is_empty();
+    assert!(!world.run_until(2 * MINUTE, runs));
+    for job in [large, web] {
+        command(
+            &mut world,
+            job,
+            Command::Stop(starling_engine::Target::Job(job)),
+        );
+    }
+    world.run_for(2 * MINUTE);
+    reload(&mut world, nodes[0]);
+    world.submit(nodes[0], spec).unwrap();
+    assert!(world.run_until(10 * SECOND, runs));
+}
+
+#[test]
+fn guessed_sizes_leave_capacity_for_the_next_service() {
+    let (mut world, nodes) = cluster(1, 1);
+    let workload = Workload::compute(starling_sim::load::Program::linear(1.0, 1e6));
+    let mut batch = job_for(&mut world, "batch", workload, Sizing::default());
+    batch.count = 2;
+    world.submit(nodes[0], batch).unwrap();
+    for name in ["a", "b", "c", "d"] {
+        world.run_for(3 * SECOND);
+        let spec = job_for(&mut world, name, Workload::requests(APP, 0.0), automatic());
+        world.submit(nodes[0], spec).unwrap();
+    }
+    world.run_for(10 * SECOND);
+    assert_eq!(
+        (
+            sizes(&world, "d").len(),
+            events(&world, EventKind::TaskPreempted)
+        ),
+        (1, 0)
+    );
+}
