@@ -1,12 +1,17 @@
 //! The sizes of a job's tasks, where they can differ from its request.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use starling_placement::{Amounts, Resources};
-use starling_wire::Epoch;
 use starling_wire::sizing::{Calibration, SizingReplica};
+use starling_wire::{Epoch, Time};
 
 use super::{Job, Task, TaskState};
+use crate::replicas::is_service;
+
+/// For this long after its submission, the size of a service counts as a guess.
+const GUESS_AGE: Duration = Duration::from_secs(30);
 
 /// A job's sizing state, apart from its settings and the state of its controller.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +29,20 @@ impl Job {
     /// Whether the reservations of its tasks can change.
     pub(crate) fn is_resizable(&self) -> bool {
         self.spec.sizing.cpu.is_some() || self.spec.sizing.memory.is_some()
+    }
+
+    /// Whether a new service waits for its first task with a size that it may not need. It shrinks before it preempts.
+    pub(crate) fn waits_with_guess(&self, now: Time) -> bool {
+        let spec = &self.spec;
+        spec.sizing
+            .cpu
+            .is_some_and(|range| range.min < spec.need.cpu)
+            && spec.sizing.cpu_target().is_some()
+            && is_service(spec)
+            && spec.replaces.is_none()
+            && self.counts.pending > 0
+            && self.placed_count() == 0
+            && now.since(self.submitted) < GUESS_AGE
     }
 
     /// The tasks that are placed, with their indices.

@@ -223,6 +223,7 @@ impl Placer<'_> {
             .jobs
             .get(&id)
             .filter(|job| may_preempt(job) && !can_stop_first(job, self.jobs))
+            .filter(|job| !job.waits_with_guess(ctx.now))
         else {
             return;
         };

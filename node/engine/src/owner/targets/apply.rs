@@ -339,6 +339,9 @@ impl Owner {
         };
         if self.scheduler.lacks_capacity(&key) {
             size.cpu = match is_within_quota {
+                true if job.waits_with_guess(ctx.now) => {
+                    size.cpu.min(self.largest_free(job, ctx)) / 2
+                }
                 true => size.cpu.min(self.largest_free(job, ctx).max(least)),
                 false => size.cpu - size.cpu / 2,
             };

@@ -44,7 +44,13 @@ fn free_size(hosts: &[CachedNode<'_, NodeId>], cpu: u32, count: u32) -> u32 {
 
 /// The largest size with which `count` tasks that want `cpu` start. A task that starts too small grows, but one that fits
 /// nowhere waits.
-fn largest_first_size(spec: &JobSpec, cpu: u32, count: u32, ctx: &Ctx<'_>) -> Resources {
+fn largest_first_size(
+    jobs: &Jobs,
+    spec: &JobSpec,
+    cpu: u32,
+    count: u32,
+    ctx: &Ctx<'_>,
+) -> Resources {
     let hosts: Vec<_> = possible_hosts(spec, ctx.gossip).collect();
     let free = hosts.iter().map(|node| node.load.free.cpu).max();
     let capacities = hosts.iter().map(|node| node.facts.capacity);
@@ -52,9 +58,21 @@ fn largest_first_size(spec: &JobSpec, cpu: u32, count: u32, ctx: &Ctx<'_>) -> Re
     most.cpu = most.cpu.min(free.unwrap_or(0).max(cpu / 4));
     if spec.priority() > Priority::Batch && spec.replaces.is_none() {
         // A guess must not preempt other tasks, and it leaves as much again for the next job.
+        let shares = count.max(1).saturating_mul(2);
+        let total = hosts
+            .iter()
+            .map(|it| it.load.free.cpu)
+            .fold(0, u32::saturating_add);
+        let earlier = jobs
+            .values()
+            .filter(|it| it.waits_with_guess(ctx.now) && it.spec.constraints == spec.constraints);
+        let left = earlier
+            .map(|it| it.spec.need.cpu.saturating_mul(it.wanted()))
+            .fold(total, u32::saturating_sub);
         most.cpu = most
             .cpu
-            .min(free_size(&hosts, cpu, count.saturating_mul(2)));
+            .min(free_size(&hosts, cpu, shares))
+            .min(left / shares);
     }
     let quota = ctx.projects.quota(&spec.project);
     for (name, amount) in quota.iter().flat_map(|quota| quota.iter()) {
@@ -109,7 +127,7 @@ pub(in crate::owner) fn choose_first_size(
             ..old.sizes.calibration
         };
     }
-    let most = largest_first_size(spec, size.cpu, count, ctx);
+    let most = largest_first_size(jobs, spec, size.cpu, count, ctx);
     spec.need.cpu = sizing.cpu.map_or(least.cpu, |_| size.cpu.min(most.cpu));
     spec.need.memory = sizing
         .memory

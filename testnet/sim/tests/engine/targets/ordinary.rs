@@ -411,3 +411,27 @@ fn guessed_sizes_leave_capacity_for_the_next_service() {
         (1, 0)
     );
 }
+
+#[test]
+fn simultaneous_guesses_preempt_nothing() {
+    for owners in [1, 3] {
+        let (mut world, nodes) = cluster(owners, 1);
+        let workload = Workload::compute(starling_sim::load::Program::linear(1.0, 1e6));
+        let mut batch = job_for(&mut world, "batch", workload, Sizing::default());
+        batch.count = 4 * u32::try_from(owners).unwrap() - 1;
+        world.submit(nodes[0], batch).unwrap();
+        world.run_for(20 * SECOND);
+        let names = ["a", "b", "c", "d"];
+        for (name, node) in names.iter().zip(nodes.iter().cycle()) {
+            let spec = job_for(&mut world, name, Workload::requests(APP, 0.0), automatic());
+            world.command(*node, Command::Submit(Box::new(spec)));
+        }
+        assert!(
+            world.run_until(20 * SECOND, |it| names
+                .iter()
+                .all(|name| sizes(it, name).len() == 1)),
+            "{owners}"
+        );
+        assert_eq!(events(&world, EventKind::TaskPreempted), 0, "{owners}");
+    }
+}
