@@ -489,8 +489,10 @@ impl Driver {
                     let mut launch = launch(task, epoch, &spec, &self.name);
                     launch.note = note;
                     launch.lease = lease.map(|until| self.parts.clock.monotonic(until));
-                    self.parts.services.give(&spec);
-                    if let Err(reason) = self.parts.rules.apply(&mut launch, &spec) {
+                    let variables = self.parts.services.give(&spec);
+                    if let Err(error) = variables.map(|it| launch.env.extend(it)) {
+                        self.parts.stage.refuse((task, epoch), error.to_string());
+                    } else if let Err(reason) = self.parts.rules.apply(&mut launch, &spec) {
                         self.parts.stage.refuse((task, epoch), reason);
                     } else if Stage::is_for(&spec) {
                         self.parts.stage.begin(launch, spec);

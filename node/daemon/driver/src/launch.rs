@@ -2,7 +2,6 @@
 
 use starling_engine::{RecoveredTask, TaskEvent};
 use starling_exec::{Allocation, ExecEvent, Isolation, Launch, Machine};
-use starling_services::variables;
 use starling_wire::{Epoch, JobSpec, TaskId};
 
 /// Converts an executor's event about a running task.
@@ -57,7 +56,6 @@ pub(crate) fn launch(task: TaskId, epoch: Epoch, spec: &JobSpec, node: &str) -> 
         ]
         .map(|(key, value)| (key.to_owned(), value)),
     );
-    env.extend(variables(spec));
     let machine = spec.vm.as_deref();
     // A guest can use more than its request, up to its limit.
     let cpu = spec.cpu_limit.unwrap_or(spec.need.cpu);

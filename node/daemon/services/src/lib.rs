@@ -69,7 +69,7 @@ pub(crate) use handover::Handover;
 pub use members::Endpoints;
 pub use meters::{Counted, PendingRequest, Purpose, RecentRequests};
 use networks::Networks;
-pub use processes::{ForProcesses, variables};
+pub use processes::{ForProcesses, ListenError};
 use proxies::Proxies;
 pub use routes::{JobRoutes, RouteTable};
 use starling_exec::Executors;

@@ -1,14 +1,18 @@
 //! Service access for process tasks. Each service that a job names gets a loopback address, the same on all nodes, with
 //! one fixed port. Using the service's own port would conflict with its tasks, which may be placed on this node.
+//!
+//! If another daemon on the machine has that address, this node uses one of its own. A file records the choice, because
+//! running processes keep their address when the daemon restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use std::{fs, io};
 
 use starling_engine::Engine;
-use starling_wire::{JobSpec, Transport};
+use starling_wire::{JobSpec, NodeId, Transport};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -59,8 +63,10 @@ impl Named {
         job.services.iter().map(|text| Self::new(job, text))
     }
 
-    fn address(&self) -> SocketAddrV4 {
-        let text = format!("{}/{}:{}", self.project, self.name, self.port);
+    /// The address on one node, or the usual one.
+    fn address(&self, node: Option<NodeId>) -> SocketAddrV4 {
+        let node = node.map(|it| format!("@{it}")).unwrap_or_default();
+        let text = format!("{}/{}:{}{node}", self.project, self.name, self.port);
         let address = FIRST + 1 + number_of(&text) % COUNT;
         SocketAddrV4::new(address.into(), PORT)
     }
@@ -72,17 +78,25 @@ impl Named {
     }
 }
 
-/// The environment variables with the addresses of the services that a job names.
-pub fn variables(job: &JobSpec) -> impl Iterator<Item = (String, String)> {
-    Named::all(job).map(|named| (named.variable(), named.address().to_string()))
+/// The proxy for a service cannot be started.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot listen at {address} for service {name}: {cause}; check that no program uses port {PORT} on all addresses"
+)]
+pub struct ListenError {
+    name: String,
+    address: SocketAddrV4,
+    cause: io::Error,
 }
+
+/// A running proxy and its address.
+type Open = (SocketAddrV4, AbortOnDropHandle<()>);
 
 /// The loopback proxies for process tasks. Clones share their state.
 #[derive(Clone)]
 pub struct ForProcesses {
     proxies: Proxies,
-    /// `None` where binding failed, which is logged once.
-    open: Arc<Mutex<BTreeMap<Named, Option<AbortOnDropHandle<()>>>>>,
+    open: Arc<Mutex<BTreeMap<Named, Open>>>,
 }
 
 impl ForProcesses {
@@ -93,23 +107,50 @@ impl ForProcesses {
         }
     }
 
-    /// Starts the proxies for the services that a job names. Call this before its processes start.
-    pub fn give(&self, job: &JobSpec) {
-        for named in Named::all(job) {
-            self.proxies.directory().follow();
-            let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-            open.entry(named).or_insert_with_key(|named| {
-                let log = |error: &io::Error| {
-                    let (name, address) = (&named.name, named.address());
-                    tracing::warn!(%error, %address, "cannot listen for service {name}; local processes cannot reach it");
-                };
-                self.listen(named).inspect_err(log).ok()
-            });
-        }
+    /// Starts the proxies for the services that a job names, and returns the environment variables with their addresses.
+    pub fn give(&self, job: &JobSpec) -> Result<Vec<(String, String)>, ListenError> {
+        let variable = |named: Named| {
+            let address = match self.start(&named) {
+                Err(error) if error.cause.kind() == io::ErrorKind::AddrInUse => {
+                    let file = self.conflict_file(&named);
+                    let saved = file
+                        .parent()
+                        .map_or(Ok(()), fs::create_dir_all)
+                        .and_then(|()| fs::write(&file, ""));
+                    saved.map_err(|cause| ListenError { cause, ..error })?;
+                    self.start(&named)
+                }
+                other => other,
+            };
+            Ok((named.variable(), address?.to_string()))
+        };
+        Named::all(job).map(variable).collect()
     }
 
-    fn listen(&self, named: &Named) -> io::Result<AbortOnDropHandle<()>> {
-        let (transport, at) = (Transport::Tcp, named.address());
+    fn conflict_file(&self, named: &Named) -> PathBuf {
+        self.proxies.conflict_file(*named.address(None).ip())
+    }
+
+    /// Starts a proxy unless it runs, and returns its address.
+    fn start(&self, named: &Named) -> Result<SocketAddrV4, ListenError> {
+        let directory = self.proxies.directory();
+        directory.follow();
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((address, _)) = open.get(named) {
+            return Ok(*address);
+        }
+        let address = named.address(self.conflict_file(named).exists().then(|| directory.me()));
+        let proxy = self.listen(named, address).map_err(|cause| ListenError {
+            name: named.name.clone(),
+            address,
+            cause,
+        })?;
+        open.insert(named.clone(), (address, proxy));
+        Ok(address)
+    }
+
+    fn listen(&self, named: &Named, at: SocketAddrV4) -> io::Result<AbortOnDropHandle<()>> {
+        let transport = Transport::Tcp;
         let bind = || Listener::bind(transport, at);
         let listener = self.proxies.handover().listener(0, transport, at, bind)?;
         let service = Service::Job {
@@ -129,11 +170,19 @@ impl ForProcesses {
             let jobs = jobs.filter(|job| !job.services.is_empty());
             jobs.cloned().collect::<Vec<JobSpec>>()
         };
-        let mut idle = BTreeSet::new();
+        let (mut idle, mut failing) = (BTreeSet::new(), BTreeSet::new());
         loop {
             if let Ok(jobs) = self.proxies.directory().engine().read(named).await {
-                jobs.iter().for_each(|job| self.give(job));
                 let named: BTreeSet<Named> = jobs.iter().flat_map(Named::all).collect();
+                let logged = std::mem::take(&mut failing);
+                for service in &named {
+                    if let Err(error) = self.start(service) {
+                        if !logged.contains(service) {
+                            tracing::warn!("{error}");
+                        }
+                        failing.insert(service.clone());
+                    }
+                }
                 let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
                 // Stop a proxy only after two idle checks, because a job that just started may be missing from this
                 // read.
@@ -160,7 +209,9 @@ mod tests {
 
     #[test]
     fn variables_contain_deterministic_loopback_addresses() {
-        let variables = |services: &[&str]| variables(&job(services)).collect::<Vec<_>>();
+        let variable = |it: Named| (it.variable(), it.address(None).to_string());
+        let variables =
+            |services: &[&str]| Named::all(&job(services)).map(variable).collect::<Vec<_>>();
         let [db, other, port] = &variables(&["db", "zoo/web-front", "db:5432"])[..] else {
             panic!("three were named");
         };

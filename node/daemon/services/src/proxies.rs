@@ -66,6 +66,11 @@ impl Proxies {
         self.saved.join(format!("{}.json", network.gateway))
     }
 
+    /// The file which records that another program had a loopback address.
+    pub(crate) fn conflict_file(&self, address: Ipv4Addr) -> PathBuf {
+        self.saved.join(format!("{address}.taken"))
+    }
+
     /// A proxy to a port of a service, for clients in a subnet.
     pub(crate) fn to(&self, query: ServiceQuery, port: u16, subnet: Subnet) -> Proxy {
         Proxy {

@@ -100,3 +100,29 @@ async fn a_process_reaches_a_service_wherever_it_runs() {
     assert_eq!(ask(at, "there").await.unwrap(), "there");
     world.end().await;
 }
+
+#[tokio::test]
+async fn daemons_on_one_machine_keep_separate_addresses() {
+    let mut world = World::of(2).await;
+    let name = format!("cache-{}", std::process::id());
+    let job = JobRequest {
+        constraints: vec!["name=node-1".into()],
+        ..service(&name, echo().await)
+    };
+    world.client(1).submit(&job).await.unwrap();
+    let first = address(&world, 0, &name).await;
+    let second = address(&world, 1, &name).await;
+    assert_ne!(first, second);
+
+    // The process keeps its address, although the usual one is free when its daemon restarts.
+    world.noted(1).await;
+    world.fleet.kill_all(true);
+    world.boot(1).await;
+    let answer = until("the proxy answers", SOON, async || {
+        ask(second, "hello")
+            .await
+            .map_err(|error| error.to_string())
+    });
+    assert_eq!(answer.await, "hello");
+    world.end().await;
+}
