@@ -56,6 +56,8 @@ pub enum SizingInput {
     Calibration(Duration),
     /// The number of items in the queue of a job for which this node acts, or the reason why it is unknown.
     Backlog(JobId, Result<u32, String>),
+    /// The bytes that tasks have read in their first seconds. They may exit before their usage is measured.
+    Reads(Vec<(TaskId, Epoch, u64)>),
 }
 
 /// One reading of a task's usage.

@@ -197,10 +197,13 @@ impl Driver {
             Some(event) = self.parts.volume_events.1.recv() => self.feed(Input::Volume(event), fx),
             Some(step) = self.fetches.next() => self.parts.engine.step(self.parts.clock.now(), step, fx),
             Some(sample) = self.parts.sensors.next() => {
+                let is_whole = matches!(sample.last(), Some(Input::Sample(_)));
                 sample.into_iter().for_each(|input| self.feed(input, fx));
-                self.parts.sensors.follow(&self.parts.engine);
-                self.update_labels(fx);
-                self.warn_of_clones();
+                if is_whole {
+                    self.parts.sensors.follow(&self.parts.engine);
+                    self.update_labels(fx);
+                    self.warn_of_clones();
+                }
             }
             ended = self.parts.storage.next() => {
                 if let Some((task, epoch, outcome)) = ended {
@@ -375,6 +378,9 @@ impl Driver {
 
     /// Handles an executor event. The exit of a task with `collect` patterns goes through the stage first.
     fn executed(&mut self, event: ExecEvent, fx: &mut Effects) {
+        if matches!(event, ExecEvent::Started { .. }) {
+            self.parts.sensors.on_start();
+        }
         if let ExecEvent::Ended {
             task,
             epoch,

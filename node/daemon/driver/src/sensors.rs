@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::thread::{self, Thread};
+use std::time::Duration;
 
 use starling_engine::sizing::{MEASUREMENT_INTERVAL, SizingInput, TaskUsage};
 use starling_engine::{CpuTime, Engine, HostSample, Input};
@@ -16,12 +18,18 @@ use super::pressure::SharedPressure;
 const BUSY_MILLICORES: u32 = 200;
 /// Number of measurement intervals between readings while the machine is not busy and runs no task.
 const IDLE_INTERVALS: u32 = 5;
+/// Until this age, the input of a task is read at the shorter interval, so that short runs have a size too.
+const NEW_TASK: Duration = Duration::from_secs(2);
+const NEW_TASK_INTERVAL: Duration = Duration::from_millis(40);
+/// The pause after such a reading is at least this multiple of its duration, which bounds the CPU use.
+const PAUSE_FACTOR: u32 = 50;
 
 /// The driver's side of the sensors. The thread exits at its next reading after this is dropped.
 pub struct Sensors {
     samples: mpsc::Receiver<Vec<Input>>,
     sized: watch::Sender<SizedJobs>,
     labels: watch::Receiver<ConditionLabels>,
+    thread: Thread,
 }
 
 impl Sensors {
@@ -35,7 +43,7 @@ impl Sensors {
         let (sender, samples) = mpsc::channel(1);
         let (sized, wanted) = watch::channel(SizedJobs::new());
         let (latest, labels) = watch::channel(conditions.read(clock.now()));
-        std::thread::spawn(move || {
+        let handle = thread::spawn(move || {
             loop {
                 let sized = wanted.borrow().clone();
                 let sample = read(&mut sensor, &sized, &pressure, clock);
@@ -45,7 +53,7 @@ impl Sensors {
                 }
                 let is_idle = !pressure.is_busy() && !sensor.has_tasks();
                 for _ in 0..IDLE_INTERVALS {
-                    std::thread::sleep(MEASUREMENT_INTERVAL);
+                    follow_new_tasks(&sensor, &sender, clock);
                     if !is_idle || sensor.has_tasks() {
                         break;
                     }
@@ -56,7 +64,13 @@ impl Sensors {
             samples,
             sized,
             labels,
+            thread: handle.thread().clone(),
         }
+    }
+
+    /// A task has started.
+    pub(crate) fn on_start(&self) {
+        self.thread.unpark();
     }
 
     /// Updates the labels that report conditions of the machine. Returns whether any has changed.
@@ -76,6 +90,24 @@ impl Sensors {
             (!sizing.is_default()).then(|| (hosted.job, sizing.file.clone()))
         });
         self.sized.send_replace(sized.collect());
+    }
+}
+
+/// Waits for one measurement interval, and meanwhile reports the bytes that new tasks read.
+fn follow_new_tasks(sensor: &Sensor, sender: &mpsc::Sender<Vec<Input>>, clock: Clock) {
+    let until = clock.now() + MEASUREMENT_INTERVAL;
+    let left = || until.since(clock.now());
+    while !left().is_zero() {
+        let began = clock.now();
+        let reads = sensor.first_reads(NEW_TASK);
+        let pause = NEW_TASK_INTERVAL.max(clock.now().since(began) * PAUSE_FACTOR);
+        if reads.is_empty() {
+            thread::park_timeout(left());
+        } else {
+            // A reading that waits for a busy driver would get the wrong time.
+            let _ = sender.try_send(vec![Input::Sizing(SizingInput::Reads(reads))]);
+        }
+        thread::sleep(pause.min(left()));
     }
 }
 

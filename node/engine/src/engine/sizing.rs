@@ -38,6 +38,7 @@ impl Engine {
                 owner.on_backlog(job, items, &ctx);
             }
             SizingInput::Usage(usage) => host.on_usage(usage, &mut ctx),
+            SizingInput::Reads(reads) => host.on_reads(reads, now),
             SizingInput::Traffic(traffic) => host.forward_traffic(traffic, &mut ctx),
             SizingInput::Calibration(time) => self.learn_calibration(time, now),
         }

@@ -5,6 +5,7 @@
 
 mod classes;
 pub(super) mod meter;
+mod reads;
 mod sleepers;
 mod traffic;
 
@@ -137,6 +138,18 @@ impl Host {
             }
         }
         self.report_usage(due, ctx);
+    }
+
+    /// Records the bytes that new tasks have read.
+    pub(crate) fn on_reads(&mut self, readings: Vec<(TaskId, Epoch, u64)>, now: Time) {
+        for (task, epoch, bytes) in readings {
+            if let Some(held) = self
+                .current(task, epoch)
+                .filter(|held| *held.stage() == Stage::Running)
+            {
+                held.usage.get_or_insert_default().reads.observe(bytes, now);
+            }
+        }
     }
 
     fn meter(&mut self, task: TaskId) -> Option<&mut UsageMeter> {

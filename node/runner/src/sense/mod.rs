@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use starling_placement::resources::Pressure;
+use starling_wire::{Epoch, TaskId};
 use sysinfo::{CpuRefreshKind, MemoryRefreshKind, RefreshKind, System};
 
 pub use crate::cgroup::lacks_memory_cgroup;
@@ -154,6 +155,12 @@ impl Sensor {
     /// after every tenth measurement for the others.
     pub fn usage(&mut self, sized: &SizedJobs) -> Vec<TaskUsage> {
         self.tasks.usage(sized, &self.pids)
+    }
+
+    /// The bytes that tasks have read by now, for those that are younger than `age`; 0 if unknown.
+    #[doc(hidden)]
+    pub fn first_reads(&self, age: Duration) -> Vec<(TaskId, Epoch, u64)> {
+        self.tasks.first_reads(&self.pids, age)
     }
 
     /// Takes a sample. CPU, stalls and network are measured since the previous call, or since [`Sensor::new`].

@@ -182,6 +182,29 @@ impl Tasks {
         all.collect()
     }
 
+    /// The bytes that tasks have read, for those that are younger than `age`.
+    pub(super) fn first_reads(
+        &self,
+        pids: &[TaskPids],
+        age: Duration,
+    ) -> Vec<(TaskId, Epoch, u64)> {
+        let now = Duration::from_nanos(clock::monotonic());
+        let is_new = |(key, pid): &(Key, u32)| {
+            self.meters.get(key).is_none_or(|it| it.total.over < age)
+                && procfs::stat(*pid)
+                    .is_some_and(|it| now < Duration::from_nanos(nanos_of(it.start)) + age)
+        };
+        let read = |((task, epoch), pid)| {
+            let processes: Vec<_> = procfs::Tree::of(pid).take(super::MAX_PROCESSES).collect();
+            (task, epoch, io_counters(&processes).map_or(0, |it| it.1))
+        };
+        pids.iter()
+            .flat_map(TaskPids::all)
+            .filter(is_new)
+            .map(read)
+            .collect()
+    }
+
     /// The totals of the running tasks.
     pub(super) fn totals(&self) -> Vec<TaskCpu> {
         self.meters.values().map(|meter| meter.total).collect()
@@ -382,7 +405,8 @@ fn nanos_of(ticks: u64) -> u64 {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::process::Command;
+    use std::io::Read;
+    use std::process::{Command, Stdio};
 
     use starling_wire::JobId;
 
@@ -500,5 +524,23 @@ mod tests {
                 .all(|task| task.lost > Duration::ZERO && task.lost < task.over),
             "{totals:?}"
         );
+    }
+
+    #[test]
+    fn the_input_of_a_new_task_is_read_before_its_first_sample() {
+        let mut child = Command::new("sh")
+            .args(["-c", "head -c 3000000 /dev/zero >/dev/null; echo; read _"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let (pids, job) = ([TaskPids::default()], JobId(7));
+        pids[0].begin((TaskId { job, index: 0 }, 1), child.id());
+        let [new, old] =
+            [3_600, 0].map(|age| Tasks::default().first_reads(&pids, Duration::from_secs(age)));
+        child.wait().unwrap();
+        assert!(matches!(new[..], [(_, 1, 3_000_000..3_200_000)]), "{new:?}");
+        assert_eq!(old, []);
     }
 }

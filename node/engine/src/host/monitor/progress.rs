@@ -183,7 +183,10 @@ impl Allocation {
             return None;
         }
         let mut met = pressure.since(&start, self.cpu.total, now);
-        met.input = self.usage.as_ref().and_then(|it| it.input(start.at, now));
+        met.input = self
+            .usage
+            .as_ref()
+            .and_then(|it| it.reads.input(start.at, now));
         let needed = self.cpu.throttling.needed_since(Throttling::default())?;
         Some((needed * now.since(start.at).as_secs_f64(), met))
     }

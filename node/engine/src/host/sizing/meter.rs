@@ -12,6 +12,7 @@ use starling_placement::sizing::{
 use starling_wire::sizing::{Forecast, Traffic, UsageReport};
 use starling_wire::{NodeId, Time};
 
+use super::reads::Reads;
 use crate::sizing::{MEASUREMENT_INTERVAL, TaskSize, TaskUsage};
 
 /// Maximum number of nodes whose traffic to one task is counted.
@@ -27,8 +28,6 @@ const MAX_PACING_PERIOD: Duration = Duration::from_secs(10);
 const QUIET_MEMORY: f64 = 60.0;
 /// The first seconds of a task, whose CPU time belongs neither to requests nor to its idle use.
 const START_UP: f64 = 5.0;
-/// Below these bytes and this age, a task has read mostly its own program.
-const MIN_INPUT: (f64, Duration) = (128e3, Duration::from_millis(200));
 
 /// The counters of a task at one time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -157,8 +156,7 @@ struct Pacer {
 #[derive(Clone, Debug, Default)]
 pub(in crate::host) struct UsageMeter {
     pub(super) last: Option<Reading>,
-    /// The bytes per second that it read before the last reading.
-    read_rate: f64,
+    pub(in crate::host) reads: Reads,
     /// Recent CPU use in cores.
     used: f64,
     /// Its use over [`QUIET_MEMORY`], and whether that is too much for a quiet task.
@@ -196,6 +194,7 @@ impl UsageMeter {
         size: u32,
         slowdown: f64,
     ) {
+        self.reads.observe(usage.read_bytes, now);
         let mut reading = Reading {
             at: now,
             usage,
@@ -208,8 +207,6 @@ impl UsageMeter {
             if seconds < 0.1 {
                 return;
             }
-            self.read_rate =
-                usage.read_bytes.saturating_sub(last.usage.read_bytes) as f64 / seconds;
             let requests = std::mem::take(&mut self.inflow.requests);
             self.age += seconds;
             if self.age > START_UP {
@@ -229,19 +226,8 @@ impl UsageMeter {
                 .observe(now.since(last.at), slowdown * cpu / seconds, usage.memory);
         } else {
             self.sizer.observe(Duration::ZERO, 0.0, usage.memory);
-            self.read_rate = f64::INFINITY;
         }
         (self.last, self.delay) = (Some(reading), slowdown - 1.0);
-    }
-
-    /// The bytes that a task has read since it `started`, if they are enough to be its input. The last reading precedes
-    /// its exit, so a task that was still reading is assumed to have continued.
-    #[allow(clippy::cast_precision_loss)]
-    pub(in crate::host) fn input(&self, started: Time, now: Time) -> Option<f64> {
-        let last = self.last?;
-        let (bytes, age) = (last.usage.read_bytes as f64, last.at.since(started));
-        let more = self.read_rate.min(bytes / age.as_secs_f64()) * now.since(last.at).as_secs_f64();
-        (bytes >= MIN_INPUT.0 && age >= MIN_INPUT.1).then_some(bytes + more)
     }
 
     /// The size with which the task meets its deadline, after `elapsed` of the `allowed` time. `most` is the greatest size
