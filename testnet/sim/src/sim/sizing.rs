@@ -33,7 +33,7 @@ const REPORT_DELAY: usize = 8;
 /// After this time of constant conditions, the count changes at most [`MAX_CHANGES`] times in each such period.
 const SETTLING: Duration = Duration::from_secs(600);
 const MAX_CHANGES: usize = 4;
-/// The idle time that suffices for sleep while another sleeper waits for capacity.
+/// The idle time that suffices for sleep while another sleeper of the same host waits for capacity.
 const EARLY_SLEEP: Duration = Duration::from_secs(10);
 
 /// The history that the checks need.
@@ -52,6 +52,8 @@ pub(super) struct SizingAudit {
     requests: BTreeMap<String, VecDeque<Option<f64>>>,
     /// When each service that may sleep was last seen waiting for its first task.
     waking: BTreeMap<JobId, Time>,
+    /// The machine that last started a task of each job.
+    last_hosts: BTreeMap<JobId, u32>,
     /// The number of consecutive seconds for which a host has been wrong about a size.
     mismatches: BTreeMap<Placement, usize>,
     /// The highest sequence number that a generation of a daemon has received for a placement.
@@ -260,6 +262,7 @@ impl World {
         if spec.sizing.is_default() {
             return;
         }
+        self.sizing.last_hosts.insert(task.job, at);
         let is_recent = |time: &Time| self.now.since(*time) < COMMAND_DELAY;
         let mut counts = self
             .sizing
@@ -385,18 +388,18 @@ impl World {
         }
     }
 
-    /// The services that may sleep, are awake and have no task.
+    /// The services that may sleep, are awake and have no placed task.
     fn waking(&self) -> impl Iterator<Item = JobId> {
         let jobs = self
             .machines
             .iter()
             .flat_map(|it| &it.engine)
-            .flat_map(|it| it.jobs());
+            .flat_map(|it| it.jobs().filter(|job| job.actor == it.gossip().me()));
         jobs.filter(|job| {
             job.state == JobState::Active
                 && job.spec.sizing.may_sleep()
                 && job.wanted() > 0
-                && job.counts.running == 0
+                && job.counts.starting + job.counts.running == 0
         })
         .map(|job| job.id)
     }
@@ -409,10 +412,19 @@ impl World {
             .waking
             .iter()
             .filter(|(_, at)| self.now.since(**at) <= SILENCE);
+        let hosts = &self.sizing.last_hosts;
+        let is_host = |at: &u32| {
+            self.machines
+                .at(*at)
+                .tasks
+                .keys()
+                .any(|it| it.job == job.id)
+                || hosts.get(&job.id) == Some(at)
+        };
         let another_waits = recent
             .map(|(id, _)| *id)
             .chain(self.waking())
-            .any(|id| id != job.id);
+            .any(|id| id != job.id && hosts.get(&id).is_none_or(is_host));
         Some(if another_waits {
             idle.min(EARLY_SLEEP)
         } else {
