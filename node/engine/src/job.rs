@@ -259,7 +259,7 @@ impl Job {
     }
 
     /// Makes this node the acting owner, in a term after both `other` and the current one.
-    pub(crate) const fn begin_term(&mut self, me: NodeId, other: u32) {
+    pub(crate) fn begin_term(&mut self, me: NodeId, other: u32) {
         self.term = self.next_term(me, other);
         self.actor = me;
     }
@@ -309,9 +309,9 @@ impl Job {
     }
 
     /// The term after `other` and its own in which `node` would act.
-    pub(crate) const fn next_term(&self, node: NodeId, other: u32) -> u32 {
-        let last = if self.term > other { self.term } else { other };
-        epoch::next_term(last, node)
+    pub(crate) fn next_term(&self, node: NodeId, other: u32) -> u32 {
+        let peers = [&self.owners[..], &self.former, &[self.actor]].concat();
+        epoch::next_term(self.term.max(other), node, &peers)
     }
 
     /// Whether `me` may place a task now. Another owner may have taken over during a delay.

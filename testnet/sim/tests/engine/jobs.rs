@@ -277,6 +277,33 @@ fn a_restarted_owner_collects_results_and_finishes() {
     }
 }
 
+/// A term contains one byte of its owner's ID, which two owners may share.
+#[test]
+fn a_restarted_owner_keeps_the_task_of_a_successor_with_a_similar_id() {
+    let are_similar = |seed: &u64| {
+        let nodes = World::new(*seed, Options::new(2)).nodes();
+        nodes[0].0[3] == nodes[1].0[3]
+    };
+    for seed in (0..).filter(are_similar).take(8) {
+        let (mut world, nodes) = formed(seed, 2);
+        // In equal terms, the higher ID prevails.
+        let owner = nodes[0].max(nodes[1]);
+        let service = JobSpec {
+            restart: Restart::Always,
+            ..spec(4, 3_600_000)
+        };
+        let job = world.submit(owner, service).unwrap();
+        world.run_for(5 * SECOND);
+        world.kill(owner, true);
+        world.run_for(60 * SECOND);
+        let before = starts(&world, job);
+        assert!(before.contains(&2), "seed {seed}: no task was replaced");
+        world.boot(owner);
+        world.run_for(30 * SECOND);
+        assert_eq!(starts(&world, job), before, "seed {seed}");
+    }
+}
+
 #[test]
 fn an_acknowledged_job_survives_a_crash_at_any_instant() {
     for seed in 0..100 {

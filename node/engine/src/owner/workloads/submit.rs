@@ -138,7 +138,7 @@ impl Owner {
             ctx.now,
         );
         if derived.is_some() {
-            job.term = epoch::first_term_of(ctx.me);
+            job.term = epoch::first_term_of(ctx.me, &job.owners);
         }
         job.sizes.calibration = calibration;
         self.continue_lineage(&mut job, ctx);
