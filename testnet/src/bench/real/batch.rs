@@ -12,8 +12,9 @@ const TRIALS: usize = 10;
 /// The least size of an item in bytes. The greatest is 30 times that.
 const MIN_ITEM: f64 = 2e5;
 /// Stands for a machine that is 1.5 times slower: it suspends the last background process for a third of the time.
-const SLOWED: &str =
-    "& p=$!; (while sleep 0.1 && kill -STOP $p; do sleep 0.05; kill -CONT $p; done) & wait $p";
+/// It waits with `read`, because the files that each `sleep` loads would count as a tenth more input.
+const SLOWED: &str = "& p=$!; bash -c 'exec 3<> <(:); while read -t 0.1 -u 3; kill -STOP $0; \
+    do read -t 0.05 -u 3; kill -CONT $0; done' $p & wait $p";
 
 /// Writes the files `item.0` and so on, which are random parts of the sample.
 fn write_items(lab: &Lab, count: usize) -> Result<(), BenchError> {

@@ -17,7 +17,8 @@ use crate::bench::sharing::quantile;
 use crate::bench::world::{ensure_succeeded, find_program, free_address};
 
 const JOB_TIMEOUT: Duration = Duration::from_secs(600);
-const PROGRAMS: [&str; 8] = [
+const PROGRAMS: [&str; 9] = [
+    "bash",
     "taskset",
     "setpriv",
     "xz",
