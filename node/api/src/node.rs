@@ -165,6 +165,10 @@ pub struct ContainersView {
 }
 
 impl NodeView {
+    /// The label of a node that cannot listen at the service address of a running process, with the port.
+    #[doc(hidden)]
+    pub const BLOCKED_PORT: &str = "blocked-service-port";
+
     /// Returns the node's ID and name.
     pub fn reference(&self) -> NodeRef {
         NodeRef {

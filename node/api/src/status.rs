@@ -142,6 +142,7 @@ fn node_problems(node: &NodeView) -> impl Iterator<Item = Problem> {
                     .filter(|_| node.storage_fault.is_none()),
             ),
             (HealthLevel::Warning, clock_off(node)),
+            (HealthLevel::Error, blocked_port(node)),
         ],
     };
     found.into_iter().filter_map(|(level, text)| {
@@ -150,6 +151,14 @@ fn node_problems(node: &NodeView) -> impl Iterator<Item = Problem> {
             ..Problem::new(level, text?)
         })
     })
+}
+
+fn blocked_port(node: &NodeView) -> Option<String> {
+    let port: u16 = node.labels.get(NodeView::BLOCKED_PORT)?.parse().ok()?;
+    Some(format!(
+        "processes on {} cannot reach their services; stop the other program that listens at port {port}",
+        node.reference().label()
+    ))
 }
 
 fn volume_problem(volume: &VolumeStatus) -> Option<Problem> {

@@ -50,7 +50,10 @@ impl Conditions {
 }
 
 /// Sets or removes the label of each condition. Returns whether any has changed.
-pub(crate) fn apply(conditions: ConditionLabels, labels: &mut BTreeMap<String, String>) -> bool {
+pub(crate) fn apply<'a>(
+    conditions: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
+    labels: &mut BTreeMap<String, String>,
+) -> bool {
     let mut has_changed = false;
     for (key, value) in conditions {
         let before = match value {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use starling_api::NodeView;
 use starling_engine::trust::Roster;
 use starling_engine::{
     CommandError, Effect, Effects, Engine, Event, Input, Reply, RequestId, Settled, TaskEvent,
@@ -290,6 +291,11 @@ impl Driver {
     /// Publishes the machine's conditions, and the resizing capability once an older runner has been replaced.
     fn update_labels(&mut self, fx: &mut Effects) {
         let mut has_changed = self.parts.sensors.update_labels(&mut self.fixed.labels);
+        let port = self.parts.services.blocked_port().map(|it| it.to_string());
+        has_changed |= super::conditions::apply(
+            [(NodeView::BLOCKED_PORT, port.as_deref())],
+            &mut self.fixed.labels,
+        );
         let Capability { label, value, .. } = Capability::RESIZING;
         if !self.fixed.labels.contains_key(label) && self.parts.executor.can_resize() {
             self.fixed.labels.insert(label.to_owned(), value.to_owned());

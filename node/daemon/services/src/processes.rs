@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
@@ -97,6 +98,8 @@ type Open = (SocketAddrV4, AbortOnDropHandle<()>);
 pub struct ForProcesses {
     proxies: Proxies,
     open: Arc<Mutex<BTreeMap<Named, Open>>>,
+    /// Whether a proxy for a running task could not be started at the last check.
+    is_blocked: Arc<AtomicBool>,
 }
 
 impl ForProcesses {
@@ -104,6 +107,7 @@ impl ForProcesses {
         Self {
             proxies,
             open: Arc::default(),
+            is_blocked: Arc::default(),
         }
     }
 
@@ -125,6 +129,11 @@ impl ForProcesses {
             Ok((named.variable(), address?.to_string()))
         };
         Named::all(job).map(variable).collect()
+    }
+
+    /// The port of the proxies, if one that a running task needs cannot listen.
+    pub fn blocked_port(&self) -> Option<u16> {
+        self.is_blocked.load(Ordering::Relaxed).then_some(PORT)
     }
 
     fn conflict_file(&self, named: &Named) -> PathBuf {
@@ -183,6 +192,8 @@ impl ForProcesses {
                         failing.insert(service.clone());
                     }
                 }
+                self.is_blocked
+                    .store(!failing.is_empty(), Ordering::Relaxed);
                 let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
                 // Stop a proxy only after two idle checks, because a job that just started may be missing from this
                 // read.

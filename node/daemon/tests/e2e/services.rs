@@ -117,7 +117,17 @@ async fn daemons_on_one_machine_keep_separate_addresses() {
     // The process keeps its address, although the usual one is free when its daemon restarts.
     world.noted(1).await;
     world.fleet.kill_all(true);
+    let other_program = TcpListener::bind(second).await.unwrap();
     world.boot(1).await;
+    let status = async |is_blocked| {
+        let text = world.cli(1, &["status"]).await.out;
+        (text.contains("processes on node-1 cannot reach their services") == is_blocked)
+            .then_some(())
+            .ok_or(text)
+    };
+    until("the conflict is shown", SOON, async || status(true).await).await;
+    drop(other_program);
+    until("the conflict ends", SOON, async || status(false).await).await;
     let answer = until("the proxy answers", SOON, async || {
         ask(second, "hello")
             .await
