@@ -98,7 +98,9 @@ pub use request::{
 };
 pub use resident::{PageView, ResidentView, ResidentsView, TargetsView};
 pub use run::{LastRun, RunOfView, RunResult, Triggered};
-pub use secrets::{RemoveSecret, SecretStored, SecretView, SetSecret};
+pub use secrets::{
+    RemoveSecret, RestoredSecrets, SecretBackup, SecretStored, SecretView, SetSecret,
+};
 pub use service::{EndpointView, ServiceView};
 pub use sharing::{
     AllocationsView, HoldView, ImbalanceView, ItemView, NO_LIMIT, ProjectList, ProjectView,

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{NodeRef, Quantity};
+use crate::{NodeRef, Quantity, RestoredSecrets};
 
 /// How a cluster admits nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -274,6 +274,9 @@ pub struct TrustChanged {
     /// Descriptions of the secrets and TLS keys that an expelled node may have read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub exposed: Vec<String>,
+    /// The secrets that a promotion with the recovery key has restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored: Option<RestoredSecrets>,
     /// Conditions that need an operator's attention, each with its remedy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,

@@ -20,7 +20,7 @@ pub struct SecretView {
     pub version: String,
     /// Whether this is the version that a new job gets by default.
     pub latest: bool,
-    /// Time at which the version was stored, in milliseconds since 1970.
+    /// Time at which the version was stored, in milliseconds since 1970; 0 if only a host's copy was recovered.
     pub created_at_ms: u64,
     /// Whether `apply` stored the version, so that `down` removes it.
     pub from_file: bool,
@@ -82,6 +82,32 @@ pub struct SecretStored {
     pub changed: bool,
     /// The admin nodes that store the value.
     pub holders: Vec<NodeRef>,
+    /// The names of the unfinished jobs that keep another value until they are applied or submitted again. Omitted if
+    /// there are none, and for a value from a file.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub outdated_jobs: Vec<String>,
+}
+
+/// The result of restoring secrets with the recovery key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RestoredSecrets {
+    /// Number of secrets that were recovered from backups and host copies. The versions of a secret count once.
+    pub count: usize,
+    /// The newest backup of each admin node that was found. Later changes on that node are missing.
+    pub backups: Vec<SecretBackup>,
+}
+
+/// A backup of the secrets of one admin node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SecretBackup {
+    /// The node that signed it.
+    pub node: NodeRef,
+    /// Time of the signature, in milliseconds since 1970.
+    pub signed_at_ms: u64,
 }
 
 /// A request to remove all versions of a secret.

@@ -136,9 +136,12 @@ pub struct SnapshotNeeds {
     pub worker_image: bool,
     /// Whether it uses secrets.
     pub secrets: bool,
-    /// The nodes that store each of them. Omitted if they are unknown.
+    /// The admins and standbys that store each of them. Omitted if they are unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_holders: Option<Vec<Vec<String>>>,
+    /// The workers that may not have its secrets, because they lack a granted label.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ungranted_nodes: Vec<String>,
 }
 
 /// A placed task.

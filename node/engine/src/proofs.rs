@@ -63,6 +63,13 @@ impl ClaimProof {
         self.job
     }
 
+    /// The nodes that were owners of the job when they signed.
+    #[doc(hidden)]
+    pub fn signers(&self) -> impl Iterator<Item = NodeId> {
+        let links = self.proof.iter().flat_map(|proof| &proof.chain);
+        links.map(|link| link.signer)
+    }
+
     pub(crate) fn check(&self, host: NodeId, gossip: &Gossip) -> Result<Arc<JobSpec>, ProofError> {
         let roster = gossip.roster();
         if roster.is_admin(&host) {
@@ -137,6 +144,11 @@ impl Proofs {
 
     pub(crate) fn claim_proof(&self, job: JobId, spec: Arc<JobSpec>) -> ClaimProof {
         let proof = self.of_host(job).cloned();
+        ClaimProof { job, spec, proof }
+    }
+
+    pub(crate) fn owner_proof(&self, job: JobId, spec: Arc<JobSpec>) -> ClaimProof {
+        let proof = self.of_owner(job).cloned();
         ClaimProof { job, spec, proof }
     }
 

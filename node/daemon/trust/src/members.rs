@@ -251,14 +251,19 @@ fn recovery_signer(
             "promote a node with it, and use that node",
         ));
     }
-    let encoded = text.trim().strip_prefix(RECOVERY_PREFIX);
-    let seed = encoded.and_then(|it| BASE32_NOPAD.decode(it.to_uppercase().as_bytes()).ok());
-    let seed = seed.and_then(|seed| <[u8; 32]>::try_from(seed).ok());
+    let seed = recovery_seed(text);
     let seed = seed.filter(|seed| state.roster.recovery_key() == Some(public_key(seed)));
     seed.map(|seed| Ed25519::from_seed(&seed)).ok_or_else(|| {
         ApiError::new(codes::FORBIDDEN, "this is not the cluster's recovery key")
             .with_remedy("use the whole line that `starling recovery-key` printed last")
     })
+}
+
+/// Parses the line that `starling recovery-key` prints.
+pub fn recovery_seed(text: &str) -> Option<[u8; 32]> {
+    let encoded = text.trim().strip_prefix(RECOVERY_PREFIX)?.to_uppercase();
+    let seed = BASE32_NOPAD.decode(encoded.as_bytes()).ok()?;
+    seed.try_into().ok()
 }
 
 fn public_key(seed: &[u8; 32]) -> KeyId {

@@ -36,6 +36,13 @@ impl Engine {
         )
     }
 
+    /// The evidence that this node owns a job. [`Self::check_claim`] accepts it like that of a host.
+    #[doc(hidden)]
+    pub fn owner_proof(&self, job: JobId) -> Option<ClaimProof> {
+        let spec = Arc::clone(&self.job(job)?.spec);
+        Some(self.proofs.owner_proof(job, spec))
+    }
+
     /// Returns the spec of a job if `host` is an admin, or if an admin has signed the job and an owner has placed it on
     /// `host`, now or earlier.
     pub fn check_claim(
