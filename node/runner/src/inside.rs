@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -127,6 +127,7 @@ impl Inside {
                 .stdout(Stdio::piped())
                 .stderr(Stdio::piped());
             let mut child = command.spawn().map_err(InsideError::Io)?;
+            let mut running = Running(child.id());
             let (out, err) = (child.stdout.take(), child.stderr.take());
             let mut stdin = child.stdin.take();
             let typed = async {
@@ -147,7 +148,7 @@ impl Inside {
             let finished = async {
                 let out = forward(out, &output, CommandOutput::Out);
                 tokio::join!(out, forward(err, &output, CommandOutput::Err));
-                child.wait().await.map_err(InsideError::Io)
+                running.wait(&mut child).await
             };
             tokio::select! {
                 status = finished => return status.map(exit_code),
@@ -157,6 +158,7 @@ impl Inside {
         let (terminal, [stdin, stdout, stderr]) = Terminal::open(size).map_err(InsideError::Io)?;
         command.stdin(stdin).stdout(stdout).stderr(stderr);
         let mut child = command.spawn().map_err(InsideError::Io)?;
+        let mut running = Running(child.id());
         let Terminal {
             shown,
             typed: mut to,
@@ -179,7 +181,7 @@ impl Inside {
         };
         let finished = async {
             forward(Some(shown), &output, CommandOutput::Out).await;
-            child.wait().await.map_err(InsideError::Io)
+            running.wait(&mut child).await
         };
         tokio::select! {
             status = finished => status.map(exit_code),
@@ -244,6 +246,25 @@ impl Inside {
             .current_dir(dir);
         context.pass_to_step(command.as_std_mut());
         Ok(command)
+    }
+}
+
+/// The PID of an interactive command. Dropping it before the command has exited kills the command's processes.
+struct Running(Option<u32>);
+
+impl Running {
+    async fn wait(&mut self, child: &mut Child) -> Result<ExitStatus, InsideError> {
+        let status = child.wait().await;
+        self.0 = None;
+        status.map_err(InsideError::Io)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Some(pid) = self.0 {
+            crate::procfs::kill_command(pid);
+        }
     }
 }
 

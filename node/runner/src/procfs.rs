@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{Read as _, Seek as _};
 use std::path::Path;
 
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Fields of `/proc/PID/stat`.
@@ -14,6 +15,7 @@ pub struct Stat {
     pub parent: u32,
     /// Its process group.
     pub(crate) group: u32,
+    session: u32,
     /// Whether it is a zombie: exited but not yet reaped.
     pub(crate) zombie: bool,
     /// CPU time in clock ticks: its own.
@@ -38,6 +40,7 @@ fn parse_stat(line: &[u8]) -> Option<Stat> {
     Some(Stat {
         parent: u32::try_from(number(1)?).ok()?,
         group: u32::try_from(number(2)?).ok()?,
+        session: u32::try_from(number(3)?).ok()?,
         zombie: matches!(fields.first(), Some(&("Z" | "X"))),
         own_ticks: number(11)?.saturating_add(number(12)?),
         children_ticks: number(13)?.saturating_add(number(14)?),
@@ -61,6 +64,28 @@ pub fn signal(to: u32, signal: Signal) {
     if let Some(process) = pid(to) {
         let _ = kill_process(process, signal);
     }
+}
+
+/// Kills a command with its descendants, and the process group and the session that it leads. Returns false if this
+/// user may not kill one of them.
+pub fn kill_command(leader: u32) -> bool {
+    /// Further passes find the processes that were created during the previous one.
+    const MAX_PASSES: usize = 8;
+    let is_member = |process: &u32| {
+        stat(*process).is_some_and(|it| [*process, it.group, it.session].contains(&leader))
+    };
+    let (mut killed, mut is_permitted) = (std::collections::BTreeSet::new(), true);
+    for _ in 0..MAX_PASSES {
+        let members = pids().into_iter().filter(is_member).flat_map(Tree::of);
+        let new: Vec<u32> = members.filter(|it| killed.insert(*it)).collect();
+        if new.is_empty() {
+            break;
+        }
+        for process in new.into_iter().filter_map(pid) {
+            is_permitted &= kill_process(process, Signal::KILL) != Err(Errno::PERM);
+        }
+    }
+    is_permitted
 }
 
 /// The PIDs of all current processes.

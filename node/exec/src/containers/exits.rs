@@ -144,7 +144,7 @@ pub(super) async fn inspect(
 }
 
 /// Whether a process is in this container's control group. A runtime in another PID namespace reports unrelated PIDs.
-fn is_process_of(pid: u32, id: &str) -> bool {
+pub(super) fn is_process_of(pid: u32, id: &str) -> bool {
     let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup"));
     !id.is_empty() && groups.is_ok_and(|groups| groups.contains(id))
 }

@@ -2,21 +2,87 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::Duration;
 
+use bollard::Docker;
 use bollard::container::LogOutput;
 use bollard::errors::Error;
 use bollard::exec::{CreateExecOptions, StartExecOptions, StartExecResults};
 use bollard::query_parameters::ResizeExecOptionsBuilder;
 use futures::StreamExt;
 use starling_runner::inside::{CommandOutput, Dialogue, Typed};
-use starling_runner::listening;
 use starling_runner::runner::Key;
 use starling_runner::terminal::Size;
+use starling_runner::{listening, procfs};
 use tokio::io::AsyncWriteExt;
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
 
 use super::client::request_failed;
+use super::exits::is_process_of;
 use super::{Containers, labels};
 use crate::{CommandError, InsideError};
+
+/// The variable that marks the processes of an interactive command.
+const SESSION_VARIABLE: &str = "STARLING_EXEC";
+/// Kills the processes whose environment contains `$0`. It uses only the built-in commands of a POSIX shell.
+const KILL_SCRIPT: &str = r#"for p in /proc/[0-9]*; do
+while read -r line || [ -n "$line" ]; do case $line in *"$0"*) kill -9 "${p#/proc/}";; esac; done <"$p/environ"
+done"#;
+/// Maximum time to kill a command, including the wait for one that is still starting.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// An interactive command. A container runtime lets it run when its client disconnects, and has no request to end it.
+struct Session {
+    docker: Docker,
+    id: String,
+    /// The command's entry of [`SESSION_VARIABLE`].
+    marker: String,
+}
+
+impl Session {
+    /// Kills the command's processes directly, or else through a shell in the container.
+    async fn kill(self) -> Result<(), Error> {
+        let (pid, container) = loop {
+            let state = self.docker.inspect_exec(&self.id).await?;
+            let pid = state.pid.and_then(|pid| u32::try_from(pid).ok());
+            match pid.filter(|pid| *pid > 1 && state.running == Some(true)) {
+                Some(pid) => break (pid, state.container_id.unwrap_or_default()),
+                None if state.running != Some(true) && state.exit_code.is_some() => return Ok(()),
+                None => sleep(START_POLL_INTERVAL).await,
+            }
+        };
+        if is_process_of(pid, &container) && procfs::kill_command(pid) {
+            return Ok(());
+        }
+        let options = CreateExecOptions {
+            cmd: Some(vec!["sh", "-c", KILL_SCRIPT, &self.marker]),
+            ..CreateExecOptions::default()
+        };
+        let id = self.docker.create_exec(&container, options).await?.id;
+        let options = StartExecOptions {
+            detach: true,
+            ..StartExecOptions::default()
+        };
+        self.docker.start_exec(&id, Some(options)).await.map(drop)
+    }
+}
+
+/// Kills a command when it is dropped before the command has exited.
+struct Running(Option<Session>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Some((session, runtime)) = self.0.take().zip(Handle::try_current().ok()) {
+            runtime.spawn(async move {
+                if let Ok(Err(error)) = timeout(KILL_TIMEOUT, session.kill()).await {
+                    tracing::warn!(%error, "cannot end a command whose client has disconnected");
+                }
+            });
+        }
+    }
+}
 
 impl Containers {
     /// Runs a command in a task's main container. Fails unless it exits with 0.
@@ -57,7 +123,8 @@ impl Containers {
         }
     }
 
-    /// Runs a command in a container, with its input and output. Returns its exit code.
+    /// Runs a command in a container, with its input and output. Returns its exit code. Dropping the future kills the
+    /// command.
     pub(crate) async fn run_dialogue(
         &self,
         key: Key,
@@ -73,12 +140,14 @@ impl Containers {
             input: mut typed,
             output: sender,
         } = dialogue;
+        let marker = format!("{SESSION_VARIABLE}={}.", crate::monotonic());
         let options = CreateExecOptions {
             cmd: Some(command),
             attach_stdin: Some(true),
             attach_stdout: Some(true),
             attach_stderr: Some(true),
             tty: Some(terminal.is_some()),
+            env: Some(vec![marker.clone()]),
             ..CreateExecOptions::default()
         };
         let id = docker
@@ -86,6 +155,11 @@ impl Containers {
             .await
             .map_err(request_failed)?
             .id;
+        let mut running = Running(Some(Session {
+            docker: docker.clone(),
+            id: id.clone(),
+            marker,
+        }));
         let options = StartExecOptions {
             tty: terminal.is_some(),
             ..StartExecOptions::default()
@@ -143,6 +217,9 @@ impl Containers {
             code = listen => code.map_err(request_failed)?,
             () = run_dialogue => return Err(InsideError::Disconnected.into()),
         };
+        if code.is_some() {
+            running.0 = None;
+        }
         let code = code.and_then(|code| i32::try_from(code).ok());
         code.ok_or(CommandError::UnknownExit)
     }
