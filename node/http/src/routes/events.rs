@@ -4,9 +4,10 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use futures::StreamExt;
 use serde::Deserialize;
-use starling_api::{ApiError, Event, EventKind, clipped, codes};
+use starling_api::{ApiError, Event, EventKind, UserRole, clipped, codes};
 use utoipa::IntoParams;
 
+use crate::access::Caller;
 use crate::backend::JobRef;
 use crate::extract::Params;
 use crate::reply::Reply;
@@ -44,6 +45,7 @@ pub(crate) struct EventParams {
 )]
 pub(crate) async fn events(
     State(app): State<App>,
+    caller: Caller,
     Params(params): Params<EventParams>,
 ) -> Reply<impl IntoResponse> {
     let kinds = params.kinds.as_deref().map(parse_kinds).transpose()?;
@@ -73,7 +75,38 @@ pub(crate) async fn events(
         });
         std::future::ready(wanted)
     });
-    Ok(sse(Box::pin(wanted), app.stop.clone()))
+    let stop = app.stop.clone();
+    let visible = wanted.then(move |event| {
+        let (app, caller) = (app.clone(), caller.clone());
+        async move {
+            let mut event = event?;
+            if event.kind == EventKind::Exec && !may_see_command(&app, &caller, &event).await {
+                event.message = without_command(&event.message);
+            }
+            Ok(event)
+        }
+    });
+    Ok(sse(Box::pin(visible), stop))
+}
+
+/// A command's arguments may contain a password, so only admins and the deployers of the job's project see them.
+async fn may_see_command(app: &App, caller: &Caller, event: &Event) -> bool {
+    let role = caller.user().access.role;
+    let job = event.job.as_ref().and_then(|job| job.parse().ok());
+    match job.filter(|_| role == UserRole::Deployer) {
+        Some(job) => (app.backend.job(job, false).await)
+            .is_ok_and(|job| caller.may_use(&job.summary.project)),
+        None => role == UserRole::Admin,
+    }
+}
+
+/// Removes the command from the message of an `exec` event. Stored events and those of older nodes have only this text.
+fn without_command(message: &str) -> String {
+    match message.rsplit_once("` in task ") {
+        Some((_, rest)) => format!("running a command in task {rest}"),
+        None if message.starts_with("connection to port ") => message.to_owned(),
+        None => "running a command".to_owned(),
+    }
 }
 
 fn parse_kinds(text: &str) -> Result<Vec<EventKind>, ApiError> {
