@@ -7,6 +7,7 @@ use std::time::Duration;
 use starling_types::{NodeId, Time};
 
 use crate::Gossip;
+use crate::trust::CLOCK_TOLERANCE;
 
 /// Maximum number of clocks tracked. The most recently reported ones are retained.
 const MAX_CLOCKS: usize = 64;
@@ -56,19 +57,19 @@ impl Clocks {
         heard.map(|(ahead, _)| *ahead)
     }
 
-    /// The median offset of all clocks from this node's clock, which is `own` seconds ahead of engine time. Of two
-    /// middle values, the one closer to this node's clock wins.
+    /// The median offset of all clocks from this node's clock, which is `own` seconds ahead of engine time.
     fn median_offset(&self, now: Time, own: i64) -> i64 {
         let heard = self.heard(now).map(|ahead| ahead.saturating_sub(own));
-        let mut all: Vec<i64> = heard.chain([0]).collect();
-        all.sort_unstable();
-        let (lower, upper) = (all[(all.len() - 1) / 2], all[all.len() / 2]);
-        if lower.abs() <= upper.abs() {
-            lower
-        } else {
-            upper
-        }
+        median(heard.chain([0]).collect())
     }
+}
+
+/// The median of offsets, or 0 if there are none. Of two middle values, the one closer to 0 wins.
+fn median(mut all: Vec<i64>) -> i64 {
+    all.sort_unstable();
+    let middle = [all.len().saturating_sub(1) / 2, all.len() / 2];
+    let middle = middle.into_iter().filter_map(|at| all.get(at).copied());
+    middle.min_by_key(|it| it.unsigned_abs()).unwrap_or(0)
 }
 
 /// Whether a difference is too large to be network delay.
@@ -105,6 +106,28 @@ impl Gossip {
         let off = self.clocks.median_offset(now, self.clock_ahead);
         let off = if is_off(off) { off } else { 0 };
         Some(ahead_of(now, self.clock_ahead.saturating_add(off)))
+    }
+
+    /// The wall-clock time by which credentials expire: that of most admins, or this node's if no admin's is known. A
+    /// clock that is well before `floor` counts only if all are.
+    #[doc(hidden)]
+    pub fn admins_date(&self, now: Time, floor: Time) -> Time {
+        let own = self.clock_ahead;
+        let reports = self.clocks.reports.iter();
+        let reports = reports.filter(|(_, (_, at))| now.since(*at) < REPORT_TTL);
+        let clocks = reports
+            .map(|(node, (ahead, _))| (node, *ahead))
+            .chain([(&self.me, own)]);
+        let admins = clocks.filter(|(node, _)| self.roster.is_admin(node));
+        let mut all: Vec<i64> = admins.map(|(_, ahead)| ahead).collect();
+        let is_set = |ahead: &i64| floor.since(ahead_of(now, *ahead)) <= CLOCK_TOLERANCE;
+        if all.iter().any(is_set) {
+            all.retain(is_set);
+        } else if is_set(&own) {
+            all.clear();
+        }
+        let off = median(all.into_iter().map(|it| it.saturating_sub(own)).collect());
+        ahead_of(now, own.saturating_add(if is_off(off) { off } else { 0 }))
     }
 
     /// The time on a peer's clock, and whether it differs from this node's.

@@ -15,3 +15,5 @@ pub const MEMORY_CGROUP_REMEDY: &str = "add `cgroup_enable=memory` to the kernel
 pub const CPU_THROTTLED: &str = "cpu-throttled";
 /// The label of a node that has just booted and waits for its clock to be set.
 pub const CLOCK_SYNC: &str = "clock-sync";
+/// The label of a node that can run the tasks of isolated projects: `all`, `processes` or `containers`.
+pub const ISOLATION: &str = "isolation";

@@ -21,6 +21,8 @@ pub const MAX_ENTRY: usize = 4 * 1024;
 pub const MAX_GENESIS: usize = 40 * 1024;
 /// Maximum number of parents of an entry.
 pub const MAX_PARENTS: usize = 32;
+/// The user IDs of isolated projects. Distributions, systemd and the default subordinate ranges leave them unused.
+pub const PROJECT_USERS: std::ops::Range<u32> = 0x7000_0000..0x7ffe_0000;
 
 const ENTRY_DOMAIN: &[u8] = b"starling membership entry 1\0";
 const PROOF_DOMAIN: &[u8] = b"starling invitation proof 1\0";
@@ -228,6 +230,20 @@ pub enum Action {
     },
     /// Ends the use of the shared secret.
     Lock,
+    /// Removes a node until a later [`Action::Grant`]. An admin signs it to uphold an expulsion that has become void.
+    Suspend {
+        /// The node.
+        node: NodeId,
+    },
+    /// Records the names of members that joined without a token.
+    Names(BTreeMap<NodeId, String>),
+    /// Isolates a project from the others, permanently.
+    Isolate {
+        /// The project's name.
+        project: String,
+        /// The user and group ID of its processes, from [`PROJECT_USERS`].
+        user: u32,
+    },
     /// An action of a later version. The entry is stored and forwarded, and has no effect.
     Unknown,
 }
@@ -283,7 +299,7 @@ pub struct Entry {
     pub is_recovery: bool,
     /// The latest entries that the signer knew.
     pub parents: Vec<EntryHash>,
-    /// The signer's wall-clock time. It is only displayed, because a signer can choose any time.
+    /// The signer's wall-clock time. It can only make earlier tokens expire, because a signer can choose any time.
     pub at: Time,
     /// The change.
     pub action: Action,

@@ -56,7 +56,8 @@ pub use starling_types::record::ContainerEngine;
 /// | 11 | declarations of services and schedules, fetching before an update |
 /// | 12 | leases and votes for the homes of volumes |
 /// | 13 | capacity for sleeping services |
-pub const PROTOCOL: u32 = 13;
+/// | 14 | suspensions, names and isolated projects in the membership log |
+pub const PROTOCOL: u32 = 14;
 
 /// The former name of [`replicas`].
 #[deprecated = "renamed to `replicas`"]

@@ -52,4 +52,17 @@ pub enum TrustError {
     /// An admin tried to replace the recovery key.
     #[error("the cluster has a recovery key; only that key can replace it")]
     HasRecoveryKey,
+    /// The change would leave the cluster with only admins that do not respond.
+    #[error(
+        "no other admin is reachable, so the cluster could not be changed afterwards; start or promote another admin first"
+    )]
+    NoOtherAdmin,
+    /// The expiry of a token cannot be checked.
+    #[error(
+        "the admin node's clock is earlier than the creation of the token, so its expiry cannot be checked; set the clock"
+    )]
+    ClockBehind,
+    /// The node's admission needs confirmation.
+    #[error("node {id} is suspended; run `starling trust confirm {id}` on an admin node", id = .0.short())]
+    Suspended(NodeId),
 }

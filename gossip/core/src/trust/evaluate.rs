@@ -2,26 +2,106 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_types::NodeId;
-use starling_types::trust::{Action, CredentialKind, GrantedLabels, KeyId, NodeRole};
+use starling_types::trust::{
+    Action, CredentialKind, Entry, GrantedLabels, KeyId, NodeRole, PROJECT_USERS,
+};
+use starling_types::{NodeId, Time};
 
+use super::expiry::{last_passed, later_dates};
 use super::graph::{Graph, Principal};
+use super::kept::{Settled, Subject, settle};
 use super::log::Log;
 use super::roster::{
     Conflict, CredentialState, Expulsion, InviteState, Membership, Mode, Roster, Suspended,
     Suspension,
 };
-use super::rules::{Assumed, Rules, Status, Verdict};
+use super::rules::{Assumed, Exceptions, Rules, Status, Verdict};
 
 /// The members, tokens and credentials of a log. The result depends only on the set of entries, unless it has
-/// [`Roster::conflicts`]. [`Log::roster`] caches it.
+/// [`Roster::conflicts`] or the node has seen a deadline pass. [`Log::roster`] caches it.
 pub fn evaluate(log: &Log) -> Roster {
-    decide(log.graph()).0
+    log.evaluation().roster
 }
 
-pub(super) fn decide(graph: &Graph) -> (Roster, Verdict) {
-    let rules = Rules::new(graph);
-    let verdict = rules.decide();
+/// The result of [`decide`].
+pub(super) struct Evaluation {
+    pub(super) roster: Roster,
+    pub(super) verdict: Verdict,
+    /// See [`Settled::voided`].
+    pub(super) voided: BTreeSet<usize>,
+}
+
+/// Evaluates a graph for a node that has `applied` these restrictions, and has seen these deadlines pass.
+pub(super) fn decide(
+    graph: &Graph,
+    applied: &BTreeSet<usize>,
+    passed: &BTreeMap<KeyId, Time>,
+) -> Evaluation {
+    let mut exceptions = Exceptions::default();
+    let mut verdict = Rules::new(graph, &exceptions).decide();
+    let mut plain = build(graph, &exceptions, &verdict, passed);
+    exceptions.ignored = last_resignation(graph, &verdict, &plain);
+    if exceptions.ignored.is_some() {
+        verdict = Rules::new(graph, &exceptions).decide();
+        plain = build(graph, &exceptions, &verdict, passed);
+    }
+    let Settled {
+        exceptions,
+        verdict: settled,
+        voided,
+    } = settle(graph, applied, &verdict, exceptions.ignored);
+    let mut roster = match exceptions.kept.is_empty() {
+        true => plain,
+        false => {
+            let mut roster = build(graph, &exceptions, &settled, passed);
+            let kept = exceptions.kept.iter().map(|at| graph.entry(*at));
+            let kept = kept.filter(|it| differs(&plain, &roster, &it.action));
+            roster.conflicts = kept.map(Conflict::kept).collect();
+            roster
+        }
+    };
+    let disputed = settled.disputed.iter().map(|at| graph.entry(*at));
+    roster.conflicts.extend(disputed.map(Conflict::disputed));
+    Evaluation {
+        roster,
+        verdict: settled,
+        voided,
+    }
+}
+
+/// The demotion to ignore if the last admins have demoted themselves at the same time, and nothing could replace them.
+fn last_resignation(graph: &Graph, verdict: &Verdict, roster: &Roster) -> Option<usize> {
+    if roster.recovery_key.is_some() || roster.members.keys().any(|it| roster.is_admin(it)) {
+        return None;
+    }
+    let resignations = (0..graph.len()).filter(|at| {
+        let entry = graph.entry(*at);
+        verdict.status[*at] == Status::Valid
+            && roster.members.contains_key(&entry.signer)
+            && Principal::removed_by(entry) == Some(Principal::signer_of(entry))
+    });
+    resignations.max_by_key(|at| graph.rank(*at))
+}
+
+/// Whether two rosters disagree about the subject of an action.
+fn differs(one: &Roster, other: &Roster, action: &Action) -> bool {
+    match Subject::of(action) {
+        Some(Subject::Node(node)) => {
+            (one.role(&node), one.member(&node)) != (other.role(&node), other.member(&node))
+        }
+        Some(Subject::Key(key)) => one.is_revoked(&key) != other.is_revoked(&key),
+        Some(Subject::Project(name)) => one.project_user(name) != other.project_user(name),
+        None => false,
+    }
+}
+
+fn build(
+    graph: &Graph,
+    exceptions: &Exceptions,
+    verdict: &Verdict,
+    passed: &BTreeMap<KeyId, Time>,
+) -> Roster {
+    let rules = Rules::new(graph, exceptions);
     let mut ranked: Vec<usize> = (0..graph.len()).collect();
     ranked.sort_by_key(|at| graph.rank(*at));
     let mut builder = Builder {
@@ -31,27 +111,21 @@ pub(super) fn decide(graph: &Graph) -> (Roster, Verdict) {
         valid: rules.assume(&verdict.status),
         roster: Roster::default(),
         admissions: BTreeMap::new(),
+        names: BTreeMap::new(),
         offers: BTreeMap::new(),
         uses: BTreeSet::new(),
     };
     for at in ranked {
         builder.note(at);
-        if verdict.status[at] == Status::Valid {
+        let is_isolation = matches!(graph.entry(at).action, Action::Isolate { .. });
+        if verdict.status[at] == Status::Valid || is_isolation && exceptions.kept.contains(&at) {
             builder.apply(at);
         }
     }
     builder.add_members();
     builder.end_offers();
-    let mut roster = builder.roster;
-    let disputed = verdict.disputed.iter().map(|at| graph.entry(*at));
-    roster
-        .conflicts
-        .extend(disputed.map(|it| Conflict::Disputed {
-            entry: it.hash,
-            signer: it.signer,
-            action: it.action.clone(),
-        }));
-    (roster, verdict)
+    builder.expire_offers(passed);
+    builder.roster
 }
 
 struct Builder<'a> {
@@ -62,6 +136,8 @@ struct Builder<'a> {
     roster: Roster,
     /// The valid entries that admit each node, by rank.
     admissions: BTreeMap<NodeId, Vec<usize>>,
+    /// The recorded names of members that joined without a token.
+    names: BTreeMap<NodeId, String>,
     /// The entry that created each token and credential.
     offers: BTreeMap<KeyId, usize>,
     /// The tokens and the nodes that used them.
@@ -134,6 +210,7 @@ impl Builder<'_> {
                     issuer,
                     created,
                     used: 0,
+                    passed: None,
                     is_revoked: false,
                 };
                 roster.invites.insert(invite.key, state);
@@ -144,6 +221,7 @@ impl Builder<'_> {
                     issuer,
                     created,
                     key: None,
+                    passed: None,
                     is_revoked: false,
                 };
                 roster.credentials.insert(it.id, state);
@@ -162,6 +240,17 @@ impl Builder<'_> {
                     revoked: Vec::new(),
                     entry: entry.hash,
                 });
+            }
+            Action::Names(names) => {
+                for (node, name) in names {
+                    self.names.entry(*node).or_insert_with(|| name.clone());
+                }
+            }
+            Action::Isolate { project, user }
+                if PROJECT_USERS.contains(user) && !roster.isolated.contains_key(project) =>
+            {
+                let user = roster.free_user(*user);
+                roster.isolated.insert(project.clone(), user);
             }
             // A replacement follows the key that it replaces.
             Action::RecoveryKey { key } => roster.recovery_key = Some(*key),
@@ -184,13 +273,13 @@ impl Builder<'_> {
                 continue;
             };
             let is_admin = grants.iter().rev().any(|grant| {
-                let mut removals = self.valid.removals(principal);
-                removals.all(|removal| self.rules.overrides(*grant, removal))
+                let mut demotions = self.demotions(node);
+                demotions.all(|removal| self.rules.overrides(*grant, removal))
             });
-            let first = self.graph.entry(*first);
+            let (seniority, first) = (self.graph.rank(*first).0, self.graph.entry(*first));
             let (name, token) = match &first.action {
                 Action::Admit { name, token, .. } => (name.clone(), Some(*token)),
-                _ => (String::new(), None),
+                _ => (self.names.remove(&node).unwrap_or_default(), None),
             };
             let member = Membership {
                 role: if is_admin {
@@ -198,23 +287,76 @@ impl Builder<'_> {
                 } else {
                     NodeRole::Worker
                 },
-                labels: self.labels(admissions),
+                labels: self.labels(node, admissions),
                 name,
                 admitted_by: first.signer,
                 token,
                 since: first.at,
+                seniority,
             };
             self.roster.members.insert(node, member);
         }
+        self.suspend_removed();
         let expelled = &self.roster.expelled;
         let suspended = &mut self.roster.suspended;
         suspended.retain(|node, _| !expelled.contains_key(node));
     }
 
-    /// The labels that all of the latest admissions agree on.
-    fn labels(&self, mut admissions: Vec<usize>) -> GrantedLabels {
+    /// The demotions of a node that are valid or kept.
+    fn demotions(&self, node: NodeId) -> impl Iterator<Item = usize> {
+        let removals = self.valid.removals(Principal::Node(node));
+        removals.filter(|at| matches!(self.graph.entry(*at).action, Action::Grant { .. }))
+    }
+
+    /// Suspends the subjects of suspensions and of kept expulsions, unless a later grant has confirmed them.
+    fn suspend_removed(&mut self) {
+        for (at, entry) in self.graph.entries().enumerate() {
+            let (Action::Expel { node, .. } | Action::Suspend { node }) = &entry.action else {
+                continue;
+            };
+            let is_in_force = self
+                .valid
+                .removals(Principal::Node(*node))
+                .any(|it| it == at);
+            let confirms = |(other, entry): (usize, &Entry)| {
+                matches!(entry.action, Action::Grant { node: it, .. } if it == *node)
+                    && self.status[other] == Status::Valid
+                    && self.graph.precedes(at, other)
+            };
+            if !is_in_force
+                || self.roster.is_expelled(node)
+                || self.graph.entries().enumerate().any(confirms)
+            {
+                continue;
+            }
+            let member = self.roster.members.remove(node);
+            let suspended = self.roster.suspended.entry(*node).or_insert_with(|| {
+                let rights = member.map(|it| (it.name, it.role, it.labels));
+                // An unlisted node has the shared secret.
+                let (name, role, labels) = rights
+                    .unwrap_or_else(|| (String::new(), NodeRole::Admin, GrantedLabels::new()));
+                Suspended {
+                    name,
+                    role,
+                    labels,
+                    reason: Suspension::Removed,
+                }
+            });
+            suspended.reason = Suspension::Removed;
+        }
+    }
+
+    /// The labels that all of the latest admissions and all kept demotions agree on.
+    fn labels(&self, node: NodeId, mut admissions: Vec<usize>) -> GrantedLabels {
         admissions.sort_unstable();
-        let latest = self.graph.heads(admissions.into_iter()).into_iter();
+        let kept = self
+            .demotions(node)
+            .filter(|at| self.status[*at] != Status::Valid);
+        let latest = self
+            .graph
+            .heads(admissions.into_iter())
+            .into_iter()
+            .chain(kept);
         let labels = latest.map(|at| match &self.graph.entry(at).action {
             Action::Admit { labels, .. } | Action::Grant { labels, .. } => labels.clone(),
             _ => GrantedLabels::new(),
@@ -224,6 +366,20 @@ impl Builder<'_> {
             common
         });
         common.unwrap_or_default()
+    }
+
+    /// Marks the deadlines that a later entry, or this node, has seen pass.
+    fn expire_offers(&mut self, seen: &BTreeMap<KeyId, Time>) {
+        let dates = later_dates(self.graph, self.status);
+        for (key, offer) in &self.offers {
+            let date = dates[*offer].max(seen.get(key).copied());
+            if let Some(state) = self.roster.invites.get_mut(key) {
+                state.passed = last_passed(state.deadlines(), date);
+            }
+            if let Some(state) = self.roster.credentials.get_mut(key) {
+                state.passed = last_passed(state.deadlines(), date);
+            }
+        }
     }
 
     /// Marks the tokens and credentials that have been revoked, and attributes them to expulsions.

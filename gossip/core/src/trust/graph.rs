@@ -72,7 +72,7 @@ impl Principal {
     /// The principal that may no longer sign entries because of `entry`.
     pub(super) fn removed_by(entry: &Entry) -> Option<Self> {
         match &entry.action {
-            Action::Expel { node, .. } => Some(Self::Node(*node)),
+            Action::Expel { node, .. } | Action::Suspend { node } => Some(Self::Node(*node)),
             Action::Grant { node, role, .. } if *role != NodeRole::Admin => Some(Self::Node(*node)),
             Action::RecoveryKey { .. } if entry.is_recovery => Some(Self::Recovery(entry.signer)),
             _ => None,
@@ -112,6 +112,12 @@ impl Graph {
 
     pub(super) fn position(&self, hash: &EntryHash) -> Option<usize> {
         self.positions.get(hash).copied()
+    }
+
+    /// The positions of an entry's parents.
+    pub(super) fn parents(&self, at: usize) -> impl Iterator<Item = usize> {
+        let parents = self.entry(at).parents.iter();
+        parents.filter_map(|hash| self.position(hash))
     }
 
     pub(super) fn grants(&self, principal: Principal) -> &[usize] {

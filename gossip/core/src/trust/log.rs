@@ -4,6 +4,8 @@
 //! strangers cannot add any. A former admin can still sign back-dated entries. They are void, and only a few are stored
 //! unless a current admin has built on them.
 
+mod memory;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -11,10 +13,12 @@ use starling_types::trust::{Action, Entry, EntryHash, KeyId, MAX_PARENTS, NodeRo
 use starling_types::{NodeId, Signer, Time};
 
 use super::TrustError;
-use super::evaluate::decide;
+use super::evaluate::{Evaluation, decide};
 use super::graph::{EntrySet, Graph, Principal};
+use super::kept::Subject;
 use super::roster::{Conflict, Roster};
 use super::rules::Status;
+pub use memory::Memory;
 
 /// Maximum number of entries. Beyond it, only the expulsion of an admin is stored.
 pub const MAX_ENTRIES: usize = 8_192;
@@ -51,6 +55,15 @@ pub struct Log {
     loose: usize,
     sum: u64,
     other_genesis: Option<EntryHash>,
+    /// The restrictions that have been in force on this node.
+    applied: BTreeSet<usize>,
+    /// The void restrictions that no valid entry replaces. Other nodes may keep them.
+    undecided: Vec<usize>,
+    memory: Memory,
+    /// The earliest deadline that is not known to have passed.
+    next_expiry: Option<Time>,
+    /// See [`Log::date`].
+    date: Time,
 }
 
 impl Log {
@@ -300,8 +313,21 @@ impl Log {
             .ok_or(TrustError::NotAdmin)
     }
 
+    pub(super) fn evaluation(&self) -> Evaluation {
+        decide(&self.graph, &self.applied, &self.memory.passed)
+    }
+
     fn refresh(&mut self) {
-        let (mut roster, verdict) = decide(&self.graph);
+        let mut evaluation = self.evaluation();
+        if self.accept_awaited(&evaluation.verdict) {
+            evaluation = self.evaluation();
+        }
+        self.remember(&evaluation);
+        let Evaluation {
+            mut roster,
+            verdict,
+            ..
+        } = evaluation;
         let other = self.other_genesis.map(Conflict::OtherGenesis);
         roster.conflicts.extend(other);
         if roster != *self.roster {
@@ -369,7 +395,7 @@ impl Log {
     }
 
     /// The latest entries that are not void. An expulsion omits the disputed entries of its subject and everything after
-    /// them, so that it voids them on all nodes.
+    /// them, so that it voids them on all nodes. A change of rights also follows the void restrictions that it replaces.
     fn parents(&self, action: &Action) -> Vec<EntryHash> {
         let graph = &self.graph;
         let mut omitted = self.disputed.clone();
@@ -380,7 +406,14 @@ impl Log {
             let follows = |omitted: &usize| graph.precedes(*omitted, *at);
             !omitted.iter().any(follows)
         });
-        let heads = graph.heads(kept).into_iter().take(MAX_PARENTS);
+        let mut kept: Vec<usize> = kept.collect();
+        if matches!(action, Action::Grant { .. } | Action::Suspend { .. }) {
+            let subject = Subject::of(action);
+            let undecided = self.undecided.iter().copied();
+            kept.extend(undecided.filter(|at| Subject::of(&graph.entry(*at).action) == subject));
+            kept.sort_unstable();
+        }
+        let heads = graph.heads(kept.into_iter()).into_iter().take(MAX_PARENTS);
         heads.map(|at| graph.entry(at).hash).collect()
     }
 
@@ -396,7 +429,13 @@ impl Log {
         };
         let is_nearly_full = self.len() + RESERVED_ENTRIES >= MAX_ENTRIES;
         Err(match action {
-            Action::Invite(_) | Action::Admit { .. } | Action::Credential(_) if is_nearly_full => {
+            Action::Invite(_)
+            | Action::Admit { .. }
+            | Action::Credential(_)
+            | Action::Isolate { .. }
+            | Action::Names(_)
+                if is_nearly_full =>
+            {
                 TrustError::Full
             }
             Action::Invite(it) if is_offer(&it.key) => TrustError::Duplicate(it.key),
@@ -424,9 +463,5 @@ impl Log {
             }
             _ => return Ok(()),
         })
-    }
-
-    pub(super) const fn graph(&self) -> &Graph {
-        &self.graph
     }
 }

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use starling_types::trust::{
-    Action, Credential, CredentialKind, EntryHash, GrantedLabels, Invite, KeyId, NodeRole,
+    Action, Credential, CredentialKind, Entry, EntryHash, GrantedLabels, Invite, KeyId, NodeRole,
+    PROJECT_USERS,
 };
 use starling_types::{NodeId, Time};
 
-use super::TrustError;
+use super::{TrustError, expiry};
 
 /// How a cluster recognises its members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,7 +31,7 @@ pub struct Membership {
     pub role: NodeRole,
     /// The labels that admins have granted to it.
     pub labels: GrantedLabels,
-    /// Its name when it joined. Empty if it did not join with a token.
+    /// Its name when it joined. If it did not join with a token, empty until an admin has recorded it.
     pub name: String,
     /// The signer of its first admission.
     pub admitted_by: NodeId,
@@ -38,6 +39,9 @@ pub struct Membership {
     pub token: Option<KeyId>,
     /// The time of its first admission.
     pub since: Time,
+    /// The length of the log's longest chain before its first admission. Unlike a time, it does not depend on a clock.
+    #[doc(hidden)]
+    pub seniority: usize,
 }
 
 /// A node that was expelled.
@@ -66,6 +70,8 @@ pub enum Suspension {
     TokenRevoked,
     /// The admitting node was expelled or demoted by an admin that did not know of the admission.
     SignerRemoved,
+    /// The node was expelled by an admin that was itself expelled or demoted at the same time.
+    Removed,
 }
 
 impl fmt::Display for Suspension {
@@ -74,6 +80,7 @@ impl fmt::Display for Suspension {
             Self::SurplusUse => "its token had no uses left",
             Self::TokenRevoked => "its token was revoked",
             Self::SignerRemoved => "the node that admitted it is not an admin",
+            Self::Removed => "it was expelled by an admin that lost its role at the same time",
         })
     }
 }
@@ -104,6 +111,8 @@ pub struct InviteState {
     pub created: Time,
     /// Number of nodes that have joined with it, including suspended ones.
     pub used: u32,
+    /// Its deadline, if that is known to have passed.
+    pub(super) passed: Option<Time>,
     /// Whether it was revoked, directly or by an expulsion or demotion.
     pub is_revoked: bool,
 }
@@ -112,14 +121,17 @@ impl InviteState {
     /// Checks that another node may join at the wall-clock time `date`.
     pub fn check(&self, date: Time) -> Result<(), TrustError> {
         if self.is_revoked {
-            Err(TrustError::TokenRevoked)
-        } else if has_passed(self.invite.expires, date) {
-            Err(TrustError::TokenExpired)
-        } else if self.invite.uses.is_some_and(|uses| self.used >= uses) {
-            Err(TrustError::TokenUsedUp)
-        } else {
-            Ok(())
+            return Err(TrustError::TokenRevoked);
         }
+        expiry::check(self.invite.expires, (self.created, self.passed), date)?;
+        match self.invite.uses {
+            Some(uses) if self.used >= uses => Err(TrustError::TokenUsedUp),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) const fn deadlines(&self) -> [Option<Time>; 2] {
+        [self.invite.expires, None]
     }
 }
 
@@ -135,6 +147,8 @@ pub struct CredentialState {
     pub created: Time,
     /// The user's key, once the invitation has been redeemed.
     pub key: Option<KeyId>,
+    /// The latest of its deadlines that is known to have passed.
+    pub(super) passed: Option<Time>,
     /// Whether it was revoked, directly or by an expulsion or demotion.
     pub is_revoked: bool,
 }
@@ -149,21 +163,26 @@ impl CredentialState {
             Err(TrustError::TokenRevoked)
         } else if self.key.is_some() {
             Err(TrustError::TokenUsedUp)
-        } else if has_passed(credential.expires, date) || has_passed(credential.redeem_by, date) {
-            Err(TrustError::TokenExpired)
         } else {
-            Ok(())
+            self.check_expiry(date)
         }
     }
 
-    fn in_force(&self, date: Time) -> Option<&Credential> {
-        let has_ended = self.is_revoked || has_passed(self.credential.expires, date);
-        (!has_ended).then_some(&self.credential)
+    /// Checks that the credential, and its invitation if that is unused, has not expired at the wall-clock time `date`.
+    #[doc(hidden)]
+    pub fn check_expiry(&self, date: Time) -> Result<(), TrustError> {
+        let deadline = self.deadlines().into_iter().flatten().min();
+        expiry::check(deadline, (self.created, self.passed), date)
     }
-}
 
-fn has_passed(deadline: Option<Time>, date: Time) -> bool {
-    deadline.is_some_and(|deadline| date >= deadline)
+    pub(super) fn deadlines(&self) -> [Option<Time>; 2] {
+        let redeem_by = self.credential.redeem_by.filter(|_| self.key.is_none());
+        [self.credential.expires, redeem_by]
+    }
+
+    fn in_force(&self, date: Time) -> Option<&Credential> {
+        (!self.is_revoked && self.check_expiry(date).is_ok()).then_some(&self.credential)
+    }
 }
 
 /// A disagreement that the log cannot settle, so that nodes may differ.
@@ -181,12 +200,41 @@ pub enum Conflict {
     },
     /// A peer has a log with this first entry.
     OtherGenesis(EntryHash),
+    /// A restriction is void, but stays in force on this node, which had applied it.
+    Kept {
+        /// The void entry.
+        entry: EntryHash,
+        /// Its signer.
+        signer: NodeId,
+        /// Its action.
+        action: Action,
+    },
+}
+
+impl Conflict {
+    pub(super) fn disputed(entry: &Entry) -> Self {
+        Self::Disputed {
+            entry: entry.hash,
+            signer: entry.signer,
+            action: entry.action.clone(),
+        }
+    }
+
+    pub(super) fn kept(entry: &Entry) -> Self {
+        Self::Kept {
+            entry: entry.hash,
+            signer: entry.signer,
+            action: entry.action.clone(),
+        }
+    }
 }
 
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (signer, action) = match self {
-            Self::Disputed { signer, action, .. } => (signer.short(), action),
+            Self::Disputed { signer, action, .. } | Self::Kept { signer, action, .. } => {
+                (signer.short(), action)
+            }
             Self::OtherGenesis(hash) => {
                 let hash = hash.short();
                 return write!(
@@ -203,6 +251,11 @@ impl fmt::Display for Conflict {
             Action::RecoveryKey { .. } => write!(f, "{signer} set a recovery key"),
             _ => write!(f, "{signer} changed the membership log"),
         }?;
+        if matches!(self, Self::Kept { .. }) {
+            return f.write_str(
+                " and lost its role at the same time; this node keeps the change until an admin decides",
+            );
+        }
         f.write_str(
             ", which contradicts a change that this node saw first; other nodes may differ. \
              Expel the wrong node with the recovery key, or run `starling join` on those nodes",
@@ -221,6 +274,7 @@ pub struct Roster {
     pub(super) suspended: BTreeMap<NodeId, Suspended>,
     pub(super) invites: BTreeMap<KeyId, InviteState>,
     pub(super) credentials: BTreeMap<KeyId, CredentialState>,
+    pub(super) isolated: BTreeMap<String, u32>,
     pub(super) recovery_key: Option<KeyId>,
     pub(super) conflicts: Vec<Conflict>,
 }
@@ -325,6 +379,51 @@ impl Roster {
     pub fn user_by_bearer(&self, hash: &KeyId, date: Time) -> Option<&Credential> {
         let credential = self.credentials.get(hash)?.in_force(date)?;
         (credential.kind == CredentialKind::Bearer).then_some(credential)
+    }
+
+    /// Whether a token or credential was revoked.
+    pub(super) fn is_revoked(&self, key: &KeyId) -> bool {
+        self.invites.get(key).is_some_and(|it| it.is_revoked)
+            || self.credentials.get(key).is_some_and(|it| it.is_revoked)
+    }
+
+    /// The deadlines of tokens and credentials that are not known to have passed.
+    pub(super) fn open_deadlines(&self) -> impl Iterator<Item = (KeyId, Time)> {
+        let invites = self.invites.iter().filter(|(_, it)| !it.is_revoked);
+        let invites = invites.map(|(key, it)| (*key, it.deadlines(), it.passed));
+        let users = self.credentials.iter().filter(|(_, it)| !it.is_revoked);
+        let users = users.map(|(key, it)| (*key, it.deadlines(), it.passed));
+        let open = invites.chain(users).filter(|(.., passed)| passed.is_none());
+        open.filter_map(|(key, deadlines, _)| Some((key, deadlines.into_iter().flatten().min()?)))
+    }
+
+    /// The isolated projects, with their user IDs.
+    pub const fn isolated(&self) -> &BTreeMap<String, u32> {
+        &self.isolated
+    }
+
+    /// The user and group ID of a project, if it is isolated.
+    pub fn project_user(&self, project: &str) -> Option<u32> {
+        self.isolated.get(project).copied()
+    }
+
+    /// The entry that isolates a project. The user ID follows from the name, so both sides of a partition choose the same.
+    #[doc(hidden)]
+    pub fn isolation(&self, project: &str) -> Action {
+        let fnv = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+        let offset =
+            project.bytes().fold(0x811c_9dc5, fnv) % (PROJECT_USERS.end - PROJECT_USERS.start);
+        Action::Isolate {
+            project: project.to_owned(),
+            user: self.free_user(PROJECT_USERS.start + offset),
+        }
+    }
+
+    /// The first user ID from `start` on that no project has.
+    pub(super) fn free_user(&self, start: u32) -> u32 {
+        let mut users = (start..PROJECT_USERS.end).chain(PROJECT_USERS);
+        let free = users.find(|user| self.isolated.values().all(|taken| taken != user));
+        free.unwrap_or(start)
     }
 
     /// The public recovery key.

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_types::NodeId;
 use starling_types::trust::{Action, KeyId};
 
-use super::graph::{Graph, Principal};
+use super::graph::{EntrySet, Graph, Principal};
 use super::roster::Suspension;
 
 /// Maximum number of alternations. Each resolves one link in a chain of concurrent removals; the rest of a longer chain
@@ -29,16 +29,29 @@ pub(super) enum Status {
 }
 
 /// The result of [`Rules::decide`].
+#[derive(Clone)]
 pub(super) struct Verdict {
     pub(super) status: Vec<Status>,
     /// The entries that are void because they would close a cycle.
     pub(super) disputed: Vec<usize>,
 }
 
+/// The ways in which one evaluation departs from the rules.
+#[derive(Clone, Default)]
+pub(super) struct Exceptions {
+    /// Restrictions that count against other entries even if they are void.
+    pub(super) kept: BTreeSet<usize>,
+    /// The entries that `kept` cannot void.
+    pub(super) protected: EntrySet,
+    /// An entry that counts as void.
+    pub(super) ignored: Option<usize>,
+}
+
 /// Indices over a graph that do not depend on validity. An *offer* is a join token or a credential, and a *use* is an
 /// admission or a redemption.
 pub(super) struct Rules<'a> {
     graph: &'a Graph,
+    exceptions: &'a Exceptions,
     /// For each principal, the entries that expel, demote or replace it.
     removals: BTreeMap<Principal, Vec<usize>>,
     offers: BTreeMap<KeyId, Vec<usize>>,
@@ -70,9 +83,10 @@ impl Assumed {
 }
 
 impl<'a> Rules<'a> {
-    pub(super) fn new(graph: &'a Graph) -> Self {
+    pub(super) fn new(graph: &'a Graph, exceptions: &'a Exceptions) -> Self {
         let mut rules = Self {
             graph,
+            exceptions,
             removals: BTreeMap::new(),
             offers: BTreeMap::new(),
             uses: BTreeMap::new(),
@@ -96,7 +110,7 @@ impl<'a> Rules<'a> {
                     rules.uses.entry(*credential).or_default().push((at, *key));
                 }
                 Action::Revoke { key } => rules.revocations.entry(*key).or_default().push(at),
-                Action::Expel { node, .. } => {
+                Action::Expel { node, .. } | Action::Suspend { node } => {
                     for (admission, token) in admissions.get(node).into_iter().flatten() {
                         if graph.precedes(*admission, at) {
                             rules.revocations.entry(*token).or_default().push(at);
@@ -117,7 +131,8 @@ impl<'a> Rules<'a> {
     }
 
     pub(super) fn decide(&self) -> Verdict {
-        let mut enabled = vec![true; self.graph.len()];
+        let all = 0..self.graph.len();
+        let mut enabled: Vec<bool> = all.map(|at| Some(at) != self.exceptions.ignored).collect();
         let (lower, upper) = self.bounds(&enabled);
         let all = 0..self.graph.len();
         let mut undecided: Vec<usize> = all.filter(|at| lower[*at] != upper[*at]).collect();
@@ -180,7 +195,9 @@ impl<'a> Rules<'a> {
     pub(super) fn assume(&self, status: &[Status]) -> Assumed {
         let valid = |entries: &Vec<usize>| -> Vec<usize> {
             let entries = entries.iter().copied();
-            entries.filter(|at| status[*at] == Status::Valid).collect()
+            let counts =
+                |at: &usize| status[*at] == Status::Valid || self.exceptions.kept.contains(at);
+            entries.filter(counts).collect()
         };
         let mut earlier_uses = BTreeMap::new();
         for uses in self.uses.values() {
@@ -237,18 +254,23 @@ impl<'a> Rules<'a> {
                     removal == at
                         || self.graph.precedes(at, removal)
                         || self.overrides(*grant, removal)
+                        || self.exceptions.protected.contains(at)
+                            && self.exceptions.kept.contains(&removal)
                 })
         })
     }
 
-    /// Whether a promotion outlasts a removal. It must follow a demotion, or be the recovery key's and concurrent with
-    /// an admin's demotion.
+    /// Whether a promotion outlasts a removal. It must follow a demotion or a suspension, or be the recovery key's and
+    /// concurrent with an admin's demotion.
     pub(super) fn overrides(&self, grant: usize, removal: usize) -> bool {
         let (promotion, demotion) = (self.graph.entry(grant), self.graph.entry(removal));
         let outranks = promotion.is_recovery && !demotion.is_recovery;
-        matches!(demotion.action, Action::Grant { .. })
-            && (self.graph.precedes(removal, grant)
-                || outranks && !self.graph.precedes(grant, removal))
+        let follows = self.graph.precedes(removal, grant);
+        match demotion.action {
+            Action::Grant { .. } => follows || outranks && !self.graph.precedes(grant, removal),
+            Action::Suspend { .. } => follows && matches!(promotion.action, Action::Grant { .. }),
+            _ => false,
+        }
     }
 
     fn use_status(&self, at: usize, key: &KeyId, status: &[Status], assumed: &Assumed) -> Status {
