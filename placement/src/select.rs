@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::constraint::Constraint;
 use crate::feasible::{Miss, Need, could_ever};
 use crate::fit::Fit;
 use crate::plan::CachedNode;
@@ -46,6 +47,10 @@ pub enum Exclusion {
     Distrusted,
     #[error("node's Starling version is too old")]
     Outdated,
+    #[error("worker may not have the job's secrets, because no granted label meets `{0}`")]
+    Ungranted(Constraint),
+    #[error("node cannot isolate the job's project")]
+    NoIsolation,
     #[error("node cannot write to its disk")]
     Storage,
     #[error("its tasks have recently failed on the node or were moved off it")]

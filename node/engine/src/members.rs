@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_gossip::{Gossip, LINK_LABEL, Member, MemberState};
-use starling_wire::{Load, NodeId, NodeStatic, Time};
+use starling_wire::{JobSpec, Load, NodeId, NodeStatic, Time};
 
 use crate::effect::Save;
 use crate::saved::members::save_member;
+use crate::trust::could_run;
 use crate::versions::knows_v12;
 
 /// Time after its start in which a node finds the live members of a fully linked cluster.
@@ -37,6 +38,9 @@ pub(crate) struct MemberRow {
     /// In a cluster of two, its incarnation when both clocks were last equal.
     #[serde(rename = "c", skip_serializing_if = "Option::is_none")]
     equal_clock: Option<u32>,
+    /// All labels of a worker. They decide which jobs it may own, also while it is away.
+    #[serde(rename = "w", skip_serializing_if = "BTreeMap::is_empty")]
+    worker_labels: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Default)]
@@ -73,6 +77,22 @@ impl Members {
             && self.all(gossip).nth(1).is_none()
     }
 
+    /// Whether a node may have a job's record: it is an admin, or a worker that could run the job.
+    pub(crate) fn may_know(&self, node: &NodeId, spec: &JobSpec, gossip: &Gossip) -> bool {
+        if gossip.roster().is_admin(node) {
+            return true;
+        }
+        let current = gossip
+            .member(node)
+            .and_then(|it| it.fixed)
+            .map(|it| &it.labels);
+        let stored = || Some(&self.rows.get(node)?.worker_labels).filter(|it| !it.is_empty());
+        match current.or_else(stored) {
+            Some(labels) => could_run(gossip, node, labels, spec),
+            None => spec.constraints.is_empty() && could_run(gossip, node, &BTreeMap::new(), spec),
+        }
+    }
+
     pub(crate) const fn note_change(&mut self) {
         self.next_refresh = Time::ZERO;
     }
@@ -97,12 +117,15 @@ impl Members {
                 .labels
                 .iter()
                 .filter(|(key, _)| ["zone", LINK_LABEL].contains(&key.as_str()));
+            let worker_labels =
+                Some(&fixed.labels).filter(|_| !gossip.roster().is_admin(&member.node));
             let (is_gone, has_left) = (!member.state.is_live(), member.state == MemberState::Left);
             if before.is_some_and(|it| {
                 (it.gone.is_some(), it.has_left) == (is_gone, has_left)
                     && (&it.fixed.name, &it.fixed.version, it.fixed.protocol)
                         == (&fixed.name, &fixed.version, fixed.protocol)
                     && labels.clone().eq(&it.fixed.labels)
+                    && worker_labels.is_none_or(|labels| *labels == it.worker_labels)
             }) {
                 continue;
             }
@@ -120,6 +143,7 @@ impl Members {
                 has_left,
                 saw_shutdown: before.is_some_and(|it| it.saw_shutdown),
                 equal_clock: before.and_then(|it| it.equal_clock),
+                worker_labels: worker_labels.cloned().unwrap_or_default(),
             };
             let save = save_member(member.node, Some(&row));
             saves.push(if before.is_some_and(|it| it.has_left != has_left) {

@@ -11,6 +11,7 @@ use starling_wire::{JobId, JobSpec, NodeId, Restart};
 use crate::context::Ctx;
 use crate::context::as_candidate;
 use crate::demand::{demand_of, need_of};
+use crate::trust::could_run;
 
 /// Time between a task's removal from service and its stop, in which open connections finish.
 pub(crate) const DRAIN_PERIOD: Duration = Duration::from_secs(2);
@@ -52,6 +53,7 @@ pub(crate) fn destinations<'a>(
     members
         .filter_map(as_candidate(gossip))
         .filter(move |known| Purpose::Place.admits(&need, known))
+        .filter(move |known| could_run(gossip, &known.node, known.facts.labels, spec))
 }
 
 /// How many of a job's tasks an empty node could run at a time.

@@ -1,5 +1,10 @@
 //! The membership log, its roster, and the commands that change it.
 
+mod eligibility;
+
+pub(crate) use eligibility::{Restrictions, has_excluded_nodes, is_restricted, obstacle};
+#[doc(hidden)]
+pub use eligibility::{could_run, ungranted};
 use serde::{Deserialize, Serialize};
 pub use starling_gossip::trust::*;
 use starling_wire::trust::{Action, InviteProof, SignedEntry};

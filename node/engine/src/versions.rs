@@ -61,3 +61,8 @@ pub(crate) const fn knows_v12(fixed: &NodeStatic) -> bool {
 pub(crate) const fn knows_v13(fixed: &NodeStatic) -> bool {
     fixed.protocol >= 13
 }
+
+/// Whether a node supports version 14: isolated projects.
+pub(crate) const fn knows_v14(fixed: &NodeStatic) -> bool {
+    fixed.protocol >= 14
+}

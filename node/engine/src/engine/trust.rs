@@ -3,6 +3,8 @@
 //! The signer pushes a new entry to its linked peers. Two nodes also compare checksums when they connect, and at an
 //! interval. A peer that is not a member may only present entries, and its link is closed unless they admit it.
 
+mod upkeep;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +12,7 @@ use std::time::Duration;
 use rand::seq::IteratorRandom;
 use starling_gossip::MemberState;
 use starling_wire::jobs::JobMessage;
-use starling_wire::trust::{Action, EntryHash, InviteProof, SignedEntry, TrustMessage};
+use starling_wire::trust::{Action, EntryHash, InviteProof, NodeRole, SignedEntry, TrustMessage};
 use starling_wire::{Message, NodeId, Time, encode_frame};
 
 use super::Engine;
@@ -18,7 +20,8 @@ use super::tables::Kind;
 use crate::effect::{Effect, Effects};
 use crate::saved::{self, Saved, SavedError};
 use crate::table::gossip_targets;
-use crate::trust::{Log, Mode, Roster, TrustCommand, TrustError, reinstates};
+use crate::trust::{Log, Mode, Roster, Suspension, TrustCommand, TrustError, reinstates};
+use upkeep::Upkeep;
 
 /// Time in which a peer that is not a member must present its admission.
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,15 +41,18 @@ pub(super) struct Trust {
     strangers: BTreeMap<NodeId, Time>,
     /// The peer that was last found to have another log.
     dissenter: Option<NodeId>,
+    upkeep: Upkeep,
 }
 
 impl Trust {
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.strangers.values().copied().min()
+        let strangers = self.strangers.values().copied();
+        strangers.chain(self.upkeep.next_deadline()).min()
     }
 
     pub(super) fn on_link_down(&mut self, peer: &NodeId) {
         self.strangers.remove(peer);
+        self.upkeep.on_link_down(peer);
     }
 
     fn request(&self, start: u32, is_final: bool) -> TrustMessage {
@@ -83,11 +89,9 @@ impl Engine {
         &self.trust.log
     }
 
-    /// The wall-clock time by which tokens and credentials expire: that of the majority, or else this node's.
+    /// The wall-clock time by which tokens and credentials expire: that of most admins, or else this node's.
     pub fn cluster_time(&self, now: Time) -> Time {
-        let others = self.gossip.live_count().saturating_sub(1);
-        let agreed = self.gossip.agreed_date(now, others);
-        agreed.unwrap_or_else(|| self.gossip.date_at(now))
+        self.gossip.admins_date(now, self.trust.log.date())
     }
 
     /// Loads the log. This precedes everything that consults the roster.
@@ -98,6 +102,7 @@ impl Engine {
         fx: &mut Effects,
     ) -> Result<(), SavedError> {
         self.trust.log = saved.trust_log(self.gossip.signer())?;
+        self.trust.upkeep = Upkeep::restored(&self.trust.log, now);
         if !self.trust.log.is_empty() {
             let roster = Arc::clone(self.trust.log.roster());
             self.with_gossip(now, fx, |g, out| g.set_roster(now, roster, out));
@@ -119,16 +124,61 @@ impl Engine {
             TrustCommand::Merge(_) if stored == 0 => return Err(TrustError::NoLog),
             TrustCommand::Adopt(_) | TrustCommand::Merge(_) => None,
         };
-        let (log, signer) = (&mut self.trust.log, self.gossip.signer());
         let error = match (action, command) {
-            (Some(action), _) => log.append(signer, date, action).err(),
+            (Some(action), _) => self.append_entry(action, date).err(),
             (_, TrustCommand::Adopt(entries) | TrustCommand::Merge(entries)) => {
-                log.merge(&entries, signer).error
+                self.trust.log.merge(&entries, self.gossip.signer()).error
             }
             _ => None,
         };
         self.log_changed(stored, None, now, fx);
         error.map_or(Ok(()), Err)
+    }
+
+    /// Signs an entry with this node's key.
+    fn append_entry(&mut self, action: Action, date: Time) -> Result<(), TrustError> {
+        let me = self.gossip.me();
+        let demoted = match &action {
+            Action::Grant { node, role, .. } if *role != NodeRole::Admin => {
+                Some(*node).filter(|node| self.roster().is_admin(node))
+            }
+            _ => None,
+        };
+        if demoted == Some(me) {
+            self.check_other_admin()?;
+        }
+        // A worker must not be able to take the name of a member that joined without a token.
+        if matches!(action, Action::Admit { .. } | Action::Grant { .. }) {
+            self.record_names(date);
+        }
+        self.trust.log.append(self.gossip.signer(), date, action)?;
+        if let Some(node) = demoted.filter(|node| *node != me) {
+            let is_unreachable = !self.is_reachable(&node);
+            self.trust.log.set_awaited(node, is_unreachable);
+        }
+        Ok(())
+    }
+
+    fn is_reachable(&self, node: &NodeId) -> bool {
+        let gossip = &self.gossip;
+        let links_on_demand = gossip.member_count() > self.config.gossip.link_limit;
+        gossip.state(node) == Some(MemberState::Alive)
+            && (gossip.is_linked(node) || links_on_demand && gossip.has_route(node))
+    }
+
+    /// Checks that the cluster can be changed without this node.
+    fn check_other_admin(&self) -> Result<(), TrustError> {
+        let (me, roster) = (self.gossip.me(), self.roster());
+        let members = roster.members().keys();
+        let admins = members.filter(|it| **it != me && roster.is_admin(it));
+        let mut admins = admins.filter(|it| !self.gossip.is_removed(it)).peekable();
+        if admins.peek().is_none() {
+            return Err(TrustError::LastAdmin(me));
+        }
+        match admins.any(|it| self.is_reachable(it)) {
+            true => Ok(()),
+            false => Err(TrustError::NoOtherAdmin),
+        }
     }
 
     fn verify_proof(&self, proof: &InviteProof) -> Result<(), TrustError> {
@@ -151,6 +201,10 @@ impl Engine {
         }
         if roster.member(&node).is_some() {
             return Ok(None);
+        }
+        let suspension = roster.suspended().get(&node).map(|it| it.reason);
+        if suspension == Some(Suspension::Removed) {
+            return Err(TrustError::Suspended(node));
         }
         let state = roster.invites().get(&proof.invite);
         let state = state.ok_or(TrustError::UnknownToken)?;
@@ -192,6 +246,7 @@ impl Engine {
         let new = log.entries().enumerate().skip(stored);
         let new = new.map(|(at, entry)| saved::trust::save_entry(at, &entry.signed));
         fx.saves.extend(new);
+        self.trust.upkeep.on_log_changed(log, now, fx);
         self.spread_entries(stored, from, fx);
         self.apply_roster(now, fx);
     }
@@ -263,6 +318,10 @@ impl Engine {
             }
         }
         self.renew_proofs(before, now, fx);
+        if before.members() != roster.members() || before.isolated() != roster.isolated() {
+            let (owner, _, mut ctx) = self.split(now, fx);
+            owner.on_rights_changed(&mut ctx);
+        }
     }
 
     /// Handles a new link. Returns whether the peer is a member.
@@ -280,6 +339,9 @@ impl Engine {
             }
             return false;
         }
+        if trust.log.is_awaited(&peer) {
+            trust.upkeep.on_return(peer, now);
+        }
         if roster.mode() == Mode::Locked {
             // The peer sends no record until it has this node's admission.
             send(peer, TrustMessage::Sum(trust.log.sum()), fx);
@@ -287,8 +349,9 @@ impl Engine {
         true
     }
 
-    /// Closes the links of strangers that have presented no admission in time.
+    /// Runs the upkeep of the log, and closes the links of strangers that have presented no admission in time.
     pub(super) fn maintain_trust(&mut self, now: Time, fx: &mut Effects) {
+        self.keep_log(now, fx);
         self.trust.strangers.retain(|peer, deadline| {
             if *deadline <= now {
                 fx.now.push(Effect::HangUp(*peer));

@@ -40,6 +40,7 @@ use crate::counters::Counters;
 use crate::demand::asks_hosts;
 use crate::job::{QueueKey, Task};
 use crate::partitions::PartitionLog;
+use crate::trust::is_restricted;
 use accounts::Accounts;
 use candidates::{Distrusted, Failing};
 use gang::Gangs;
@@ -197,6 +198,13 @@ impl Scheduler {
     fn wake_host_bound(&mut self, jobs: &Jobs) {
         self.queue
             .unblock(|id| jobs.get(id).is_some_and(|job| asks_hosts(&job.spec)));
+    }
+
+    /// Wakes the jobs that the membership log may keep off some nodes.
+    pub(super) fn wake_restricted(&mut self, jobs: &Jobs, gossip: &starling_gossip::Gossip) {
+        let is_restricted = |job: &crate::job::Job| is_restricted(&job.spec, gossip);
+        self.queue
+            .unblock(|id| jobs.get(id).is_some_and(is_restricted));
     }
 
     /// Removes a job from the queue, and cancels its search or round.

@@ -2,10 +2,12 @@
 //! a whole. The home remembers how jobs use its volumes, because the final copy is made after their tasks have ended.
 
 use crate::demand::{Demand, least_need_of};
+use crate::trust::Restrictions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use starling_gossip::{Gossip, Member};
 use starling_placement::Constraint;
 use starling_placement::{Need, Resources};
 use starling_wire::{CopyPolicy, JobSpec, Restart};
@@ -30,6 +32,8 @@ pub(crate) struct Usage {
     /// Whether its tasks keep running in a minority.
     #[serde(rename = "k", skip_serializing_if = "std::ops::Not::not")]
     runs_in_minority: bool,
+    #[serde(rename = "r", skip_serializing_if = "Option::is_none")]
+    restrictions: Option<Restrictions>,
 }
 
 impl Usage {
@@ -50,6 +54,7 @@ impl Usage {
             policies: spec.volume_copies.clone(),
             constraints,
             pinned,
+            restrictions: Restrictions::of(spec),
             runs_in_minority: spec.writes_in_minority(),
             size: Some(least_need_of(spec).resources).filter(|it| *it != Resources::default()),
         };
@@ -92,6 +97,7 @@ pub(crate) struct Group {
     pub(crate) count: u32,
     pub(crate) every: Duration,
     constraints: Vec<Constraint>,
+    restrictions: Vec<Restrictions>,
     /// The size of the largest task.
     size: Resources,
     /// Whether all jobs that use these volumes could follow them to another node.
@@ -110,6 +116,14 @@ impl Group {
         Demand::new(self.size)
             .with_constraints(&self.constraints)
             .need()
+    }
+
+    /// Whether the membership log lets a member run the group's jobs.
+    pub(crate) fn is_allowed_on(&self, member: &Member<'_>, gossip: &Gossip) -> bool {
+        member.fixed.is_some_and(|fixed| {
+            let mut all = self.restrictions.iter();
+            all.all(|it| it.allow(gossip, &member.node, &fixed.labels))
+        })
     }
 }
 
@@ -157,6 +171,10 @@ fn group(names: &BTreeSet<&str>, usages: &[&Usage]) -> Option<Group> {
             .clone()
             .filter_map(|it| it.size)
             .fold(Resources::default(), |most, it| most.plus(&it.minus(&most))),
+        restrictions: copying
+            .clone()
+            .filter_map(|it| it.restrictions.clone())
+            .collect(),
         constraints: copying.flat_map(|u| u.constraints.clone()).collect(),
         is_movable: volumes.len() == names.len() && usages.iter().all(|usage| !usage.pinned),
         lease: usages.iter().filter_map(|it| it.lease()).min(),

@@ -8,8 +8,10 @@ use starling_placement::{MeasuredFit, Need, site};
 use starling_wire::{JobSpec, NodeId, Time, VolumeHome};
 
 use super::Volumes;
+use super::groups::Group;
 use crate::context::as_cached_node;
 use crate::demand::least_need_of;
+use crate::trust::could_run;
 use crate::versions::{knows_v4, knows_v7};
 
 /// The eligible nodes among `members`, in tiers.
@@ -76,8 +78,9 @@ pub(crate) fn holders_of_last_resort(need: Need<'_>, gossip: &Gossip) -> Vec<Nod
 }
 
 /// The peers to which a volume may be handed over. Full ones count only if all are full.
-pub(crate) fn homes(need: Need<'_>, gossip: &Gossip) -> Vec<NodeId> {
-    let tiers = tiers(Purpose::Home, need, peers(gossip), |_| true, gossip);
+pub(crate) fn homes(group: &Group, gossip: &Gossip) -> Vec<NodeId> {
+    let peers = peers(gossip).filter(|it| group.is_allowed_on(it, gossip));
+    let tiers = tiers(Purpose::Home, group.need(), peers, |_| true, gossip);
     tiers.into_iter().next().unwrap_or_default()
 }
 
@@ -120,7 +123,11 @@ impl Volumes {
         };
         let members = gossip
             .members()
-            .filter(|it| can_take(&it.node) && is_entitled(&it.node));
+            .filter(|it| can_take(&it.node) && is_entitled(&it.node))
+            .filter(|it| {
+                it.fixed
+                    .is_some_and(|fixed| could_run(gossip, &it.node, &fixed.labels, spec))
+            });
         let tiers = tiers(
             Purpose::Home,
             least_need_of(spec),

@@ -20,6 +20,7 @@ use crate::host::jobs::needs_spec;
 use crate::host::placements::{Allocation, Stage};
 use crate::invariant::invariant;
 use crate::saved::{self, AllocationRow};
+use crate::trust::obstacle;
 use crate::versions::{knows_v2, knows_v7};
 
 /// Tolerated loss against the owner's prediction, for a task and its neighbours together, as a fraction of a task's
@@ -196,6 +197,9 @@ impl Host {
                 self.stop(task, Outcome::Evicted, ctx);
             }
             return Err(Refusal::Full);
+        }
+        if obstacle(ctx.gossip, &ctx.me, &ctx.gossip.my_fixed().labels, spec).is_some() {
+            return Err(Refusal::Constraint);
         }
         let admitted = self.capacity_for_claim(task.job, claim, ctx);
         match self.admit(demand, Some(spec), &admitted.free, self.free_slots(), ctx) {

@@ -87,6 +87,7 @@ pub(in crate::owner) fn choose_grantors(spec: &JobSpec, ctx: &Ctx<'_>) -> Vec<No
         let is_described = gossip.member(&it.node).is_some_and(|it| it.fixed.is_some());
         it.state != MemberState::Left
             && !gossip.has_left(&it.node)
+            && ctx.members.may_know(&it.node, spec, gossip)
             && (!is_described || can_own(spec, &it.node, ctx))
     });
     let mut nodes: Vec<_> = members

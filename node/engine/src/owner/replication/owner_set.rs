@@ -19,11 +19,18 @@ use crate::job::Job;
 use crate::owner::timers::Timer;
 use crate::owner::{Owner, zones};
 use crate::schedule::has_open_step;
-use crate::versions::{knows_v2, knows_v3, knows_v4, knows_v7, knows_v8, knows_v9, knows_v11};
+use crate::versions::{
+    knows_v2, knows_v3, knows_v4, knows_v7, knows_v8, knows_v9, knows_v11, knows_v14,
+};
 
 impl Owner {
     /// Chooses the other owners of a job that this node accepts. The same nodes are reused as long as they are alive.
-    pub(in crate::owner) fn choose_owners(&mut self, count: usize, ctx: &Ctx<'_>) -> Vec<NodeId> {
+    pub(in crate::owner) fn choose_owners(
+        &mut self,
+        count: usize,
+        spec: &JobSpec,
+        ctx: &Ctx<'_>,
+    ) -> Vec<NodeId> {
         let able = |node: &NodeId| ctx.gossip.member(node).is_some_and(|m| is_able(&m, ctx));
         self.replication.companions.retain(able);
         let shares = |zone: Option<&str>| zone.is_some() && zone == zones::zone(&ctx.me, ctx);
@@ -40,7 +47,8 @@ impl Owner {
                 .iter()
                 .any(|node| shares(zones::zone(node, ctx)))
         {
-            let able = able_owners(ctx);
+            let mut able = able_owners(ctx);
+            able.retain(|node| ctx.members.may_know(node, spec, ctx.gossip));
             let mut held = vec![ctx.me];
             while held.len() <= count
                 && let free = able.iter().copied().filter(|node| !held.contains(node))
@@ -94,6 +102,7 @@ impl Owner {
             .iter()
             .map(|(peer, _)| *peer)
             .collect();
+        self.dismiss_workers(ctx);
         let mut unfit = BTreeSet::new();
         for peer in peers {
             let member = ctx.gossip.member(&peer);
@@ -146,6 +155,37 @@ impl Owner {
         }
     }
 
+    /// Takes jobs away from the workers that could no longer run them, whether or not there is a replacement.
+    fn dismiss_workers(&mut self, ctx: &mut Ctx<'_>) {
+        let co_owners = &self.replication.co_owners;
+        if !ctx.is_admin(&ctx.me) || co_owners.iter().all(|(peer, _)| ctx.is_admin(peer)) {
+            return;
+        }
+        // The owners of a run are those of its schedule, and those of a job with leases never change.
+        let jobs = self.jobs.values().filter(|job| {
+            job.actor == ctx.me
+                && job.durable
+                && job.spec.partition == Partition::Keep
+                && job.spec.run_of.is_none()
+        });
+        let is_described =
+            |node: &&NodeId| ctx.gossip.member(node).is_some_and(|it| it.fixed.is_some());
+        let dismissed = jobs.flat_map(|job| {
+            let owners = job.owners.iter().filter(is_described);
+            let workers = owners.filter(|it| !ctx.members.may_know(it, &job.spec, ctx.gossip));
+            workers.map(|worker| (job.id, *worker))
+        });
+        for (id, worker) in dismissed.collect::<Vec<_>>() {
+            self.set_owner(id, Some(worker), None, ctx);
+        }
+    }
+
+    /// Roles, granted labels or isolated projects have changed, and with them the nodes that may run or own a job.
+    pub(crate) fn on_rights_changed(&mut self, ctx: &mut Ctx<'_>) {
+        self.scheduler.wake_restricted(&self.jobs, ctx.gossip);
+        self.dismiss_workers(ctx);
+    }
+
     /// A job on a single reachable disk does not wait for the next audit when a second node appears.
     pub(in crate::owner) fn add_second_owner(&mut self, node: NodeId, ctx: &mut Ctx<'_>) {
         let able = ctx.gossip.members().filter(|it| is_able(it, ctx));
@@ -188,7 +228,7 @@ impl Owner {
         let Some(next) = self.next_owner(job, &others, able, ctx) else {
             return false;
         };
-        self.set_owner(id, instead, next, ctx);
+        self.set_owner(id, instead, Some(next), ctx);
         true
     }
 
@@ -204,19 +244,25 @@ impl Owner {
         let is_full = job.owners.len() >= ctx.config.owners.clamp(1, MAX_OWNERS);
         let mut others = job.owners.iter().rev().copied();
         let last = others.find(|owner| *owner != ctx.me).filter(|_| is_full);
-        self.set_owner(id, last, next, ctx);
+        self.set_owner(id, last, Some(next), ctx);
     }
 
-    fn set_owner(&mut self, id: JobId, instead: Option<NodeId>, next: NodeId, ctx: &mut Ctx<'_>) {
+    fn set_owner(
+        &mut self,
+        id: JobId,
+        instead: Option<NodeId>,
+        next: Option<NodeId>,
+        ctx: &mut Ctx<'_>,
+    ) {
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
         };
         // After a restart this node must not assume that all owners have the results.
         job.fully_replicated = false;
         let mut owners = job.owners.clone();
-        match owners.iter_mut().find(|owner| Some(**owner) == instead) {
-            Some(place) => *place = next,
-            None => owners.push(next),
+        match owners.iter().position(|owner| Some(*owner) == instead) {
+            Some(at) => drop(owners.splice(at..=at, next)),
+            None => owners.extend(next),
         }
         self.change_owners(id, owners, ctx);
         if let Some(node) = instead {
@@ -235,8 +281,8 @@ impl Owner {
             job.refused_by.remove(&node);
         }
         for owner in &job.owners {
-            if *owner == next {
-                self.replication.send_record(next, job);
+            if Some(*owner) == next {
+                self.replication.send_record(*owner, job);
             } else if *owner != ctx.me {
                 self.replication.send_head(*owner, id);
             }
@@ -348,7 +394,7 @@ fn needs_v9(spec: &JobSpec) -> bool {
     !spec.sizing.is_default() || !spec.batch.is_default() || spec.items.is_some()
 }
 
-/// Whether a node's version understands what a job asks of its owners.
+/// Whether a node may have a job's record, and its version understands what the job asks of its owners.
 pub(in crate::owner) fn can_own(spec: &JobSpec, node: &NodeId, ctx: &Ctx<'_>) -> bool {
     let fixed = ctx.gossip.member(node).and_then(|member| member.fixed);
     // An older owner would miss the volumes of steps, bind tasks to those with `scope=task`, and misread a target.
@@ -368,7 +414,9 @@ pub(in crate::owner) fn can_own(spec: &JobSpec, node: &NodeId, ctx: &Ctx<'_>) ->
         && (!needs_v4(spec) || fixed(knows_v4))
         && (!spec.schedule.as_deref().is_some_and(has_open_step) || fixed(knows_v7))
         && (spec.version().is_none() || fixed(knows_v11))
+        && (ctx.gossip.roster().project_user(&spec.project).is_none() || fixed(knows_v14))
         && has_capabilities
+        && ctx.members.may_know(node, spec, ctx.gossip)
 }
 
 /// The eligible owners, best first. The owners of other sites must reach the successor, so one public node comes first.

@@ -1,6 +1,6 @@
 //! The reasons of a placement, for `why`.
 
-use starling_placement::select::Purpose;
+use starling_placement::select::{Exclusion, Purpose};
 use starling_placement::{Answer, Candidate, Decision, Fit, FitScore, Miss, Need, Verdict};
 use starling_wire::{JobSpec, NodeId, Time};
 
@@ -14,7 +14,21 @@ const MAX_NAMED: usize = 3;
 pub(super) const MAX_RULED_OUT: usize = 16;
 
 /// Describes the node that a task waits for when no known node is eligible.
-pub(super) const fn describe_node(spec: &JobSpec) -> &'static str {
+pub(super) fn describe_node(spec: &JobSpec, excluded: &[(NodeId, Exclusion)]) -> String {
+    let refusal = excluded.iter().find_map(|(_, why)| match why {
+        Exclusion::NoIsolation => Some(format!(
+            "a node that can isolate project {}; the log of each other node gives its reason",
+            spec.project
+        )),
+        Exclusion::Ungranted(constraint) => Some(format!(
+            "a node that may have its secrets; a worker needs a label from `starling trust grant` that meets `{constraint}`"
+        )),
+        _ => None,
+    });
+    refusal.unwrap_or_else(|| describe_able_node(spec).to_owned())
+}
+
+const fn describe_able_node(spec: &JobSpec) -> &'static str {
     if spec.vm.is_some() {
         "a node that can run virtual machines, is large enough, meets the constraints and accepts tasks"
     } else if spec.container.is_some() {

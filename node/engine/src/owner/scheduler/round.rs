@@ -27,6 +27,7 @@ use crate::owner::jobs::Jobs;
 use crate::owner::leases::grants::could_start;
 use crate::owner::zones::Spread;
 use crate::scout;
+use crate::trust::has_excluded_nodes;
 
 /// Maximum number of tasks that one round places.
 pub(super) const ROUND_TASKS: u32 = 256;
@@ -340,6 +341,7 @@ impl Owner {
         self.scheduler.queue.begin_round(&key, request);
         self.placer().log_search(key.job, SearchLog::on_search);
         if asks_hosts
+            || has_excluded_nodes(&spec, ctx.gossip)
             || !self
                 .placer()
                 .search(request, key, &spec, tasks.min(ROUND_TASKS), ctx)

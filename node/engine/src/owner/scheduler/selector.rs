@@ -20,6 +20,7 @@ use crate::owner::Owner;
 use crate::owner::jobs::Jobs;
 use crate::owner::workloads::moves::Moves;
 use crate::owner::zones::Spread;
+use crate::trust::obstacle;
 
 /// The selection of nodes for one job at one instant.
 pub(super) struct Selector<'a> {
@@ -199,7 +200,8 @@ impl<'a> Selector<'a> {
     /// The part of a node's standing that can keep a task off it.
     fn restrictions(&self, node: &CachedNode<'_, NodeId>) -> Standing {
         Standing {
-            obstacle: self.obstacle(&node.node),
+            obstacle: obstacle(self.gossip, &node.node, node.facts.labels, &self.job.spec)
+                .or_else(|| self.obstacle(&node.node)),
             has_failed_job: self.job.is_backed_off(&node.node, self.now),
             is_failing: self.scheduler.failing.avoids(&node.node, self.now),
             is_slow: self.is_slow(node),

@@ -10,6 +10,7 @@ use crate::context::Ctx;
 use crate::demand::need_of;
 use crate::owner::Owner;
 use crate::owner::scheduler::candidates::facts_of;
+use crate::trust::could_run;
 
 impl Owner {
     /// Scales a service to the nodes that accept its tasks or already have one. A placed replica is thus never stopped, and
@@ -27,7 +28,10 @@ impl Owner {
             .filter(|member| !member.load.draining)
             .map(|member| member.node);
         let matching = open.filter(|node| {
-            facts_of(ctx, node).is_some_and(|facts| could_ever(&need, &facts).is_ok())
+            facts_of(ctx, node).is_some_and(|facts| {
+                could_ever(&need, &facts).is_ok()
+                    && could_run(ctx.gossip, node, facts.labels, &job.spec)
+            })
         });
         let placed = job
             .tasks

@@ -20,6 +20,7 @@ use crate::job::{Job, JobState};
 use crate::owner::Owner;
 use crate::owner::zones::{Domain, Spread};
 use crate::replicas::is_service;
+use crate::trust::could_run;
 
 /// Time for which an imbalance must last before a replica moves by itself, and the interval between such moves of a job.
 const MOVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -167,6 +168,7 @@ impl Owner {
         let nodes = gossip.members().filter_map(as_candidate(gossip));
         let nodes: Vec<_> = nodes
             .filter(|it| Purpose::Place.admits(&need, it))
+            .filter(|it| could_run(gossip, &it.node, it.facts.labels, &job.spec))
             .collect();
         let counts: BTreeMap<_, _> = nodes
             .iter()

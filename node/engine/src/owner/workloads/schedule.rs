@@ -22,6 +22,7 @@ use crate::job::{Job, JobState};
 use crate::owner::Owner;
 use crate::owner::targets::choose_first_size;
 use crate::owner::timers::Timer;
+use crate::trust::could_run;
 
 use crate::schedule::run_template;
 use crate::schedule::{Times, run_id, run_name};
@@ -357,7 +358,8 @@ fn new_runs(job: JobId, spec: &JobSpec, planned: u64, times: &Times, ctx: &Ctx<'
             platform: &fixed.platform,
         };
         could_ever(&need, &facts).ok()?;
-        Some(run(Some(member.node), Some(&fixed.name)))
+        could_run(ctx.gossip, &member.node, &fixed.labels, spec)
+            .then(|| run(Some(member.node), Some(&fixed.name)))
     });
     runs.collect()
 }

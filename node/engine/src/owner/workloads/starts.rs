@@ -12,6 +12,7 @@ use crate::job::Job;
 use crate::owner::Owner;
 use crate::owner::events::emit;
 use crate::owner::scheduler::claim::REFUSAL_DELAY;
+use crate::trust::could_run;
 
 /// Number of nodes on which a task must fail to start before it counts as failed.
 const MAX_STARTS: u32 = 3;
@@ -22,6 +23,7 @@ fn another_could_run(job: &Job, ctx: &Ctx<'_>) -> bool {
     let mut nodes = ctx.gossip.members().filter_map(as_candidate(ctx.gossip));
     nodes.any(|it| {
         Purpose::Place.admits(&need, &it)
+            && could_run(ctx.gossip, &it.node, it.facts.labels, &job.spec)
             && !job.is_backed_off(&it.node, ctx.now)
             && ctx.volumes.elsewhere(&job.spec, it.node).is_none()
     })

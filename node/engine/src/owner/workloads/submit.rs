@@ -97,7 +97,7 @@ impl Owner {
 
     /// This node, and the other owners of a job that it accepts.
     pub(in crate::owner) fn first_owners(&mut self, spec: &JobSpec, ctx: &Ctx<'_>) -> Vec<NodeId> {
-        let others = self.choose_owners(ctx.config.owners.clamp(1, MAX_OWNERS) - 1, ctx);
+        let others = self.choose_owners(ctx.config.owners.clamp(1, MAX_OWNERS) - 1, spec, ctx);
         led_by_me(others, spec, ctx)
     }
 
@@ -123,7 +123,7 @@ impl Owner {
                     false => led_by_me(owners, &spec, ctx),
                 }
             }
-            (None, Some(grantors)) => grantors,
+            (None, Some(grantors)) => check_worker_grantors(grantors, &spec, ctx)?,
             (None, None) => self.first_owners(&spec, ctx),
         };
         owners.sort_by_key(|node| *node != ctx.me);
@@ -400,6 +400,7 @@ fn check_grantors(
     spec: &JobSpec,
     ctx: &Ctx<'_>,
 ) -> Result<Vec<NodeId>, SpecError> {
+    let grantors = check_worker_grantors(grantors, spec, ctx)?;
     let outdated = grantors
         .iter()
         .filter(|it| !can_own(spec, it, ctx))
@@ -415,6 +416,30 @@ fn check_grantors(
         "partition",
         problem,
         "upgrade that node, or stop the job and submit it again",
+    ))
+}
+
+/// A grantor gets the new version's variables and files, so a worker must be able to run it.
+fn check_worker_grantors(
+    grantors: Vec<NodeId>,
+    spec: &JobSpec,
+    ctx: &Ctx<'_>,
+) -> Result<Vec<NodeId>, SpecError> {
+    let members = grantors
+        .iter()
+        .filter(|it| ctx.gossip.roster().is_member(it));
+    let mut members = members.filter(|it| !ctx.gossip.is_removed(it));
+    let Some(worker) = members.find(|it| !ctx.members.may_know(it, spec, ctx.gossip)) else {
+        return Ok(grantors);
+    };
+    let name = ctx.members.fixed(worker, ctx.gossip);
+    let name = name.map_or_else(|| worker.short(), |it| it.name.clone());
+    Err(SpecError::new(
+        "constraints",
+        format!(
+            "worker {name} grants the job's leases, and may not have a version that it could not run"
+        ),
+        "stop the job while that worker is connected, and submit it again after a minute",
     ))
 }
 

@@ -107,7 +107,7 @@ impl Volumes {
             to.sort_by_key(|node| (Reverse(holders.get(node)), *node));
         }
         if hands_over {
-            let homes = nodes::homes(group.need(), gossip);
+            let homes = nodes::homes(group, gossip);
             to.sort_by_key(|node| !homes.contains(node));
         }
         // A holder that is briefly unreachable is not replaced before its copy is old.

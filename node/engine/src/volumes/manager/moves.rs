@@ -117,7 +117,7 @@ impl Manager<'_> {
             let mut volumes = self.volumes.members(group);
             volumes.all(|v| v.retry <= now && v.record.copied.is_some_and(|at| taken >= at))
         };
-        let homes = nodes::homes(group.need(), self.gossip);
+        let homes = nodes::homes(group, self.gossip);
         let holders = self.volumes.holders(&group.volumes);
         let to = homes
             .into_iter()

@@ -11,6 +11,7 @@ use starling_wire::{JobId, NodeId};
 use crate::context::{Ctx, as_candidate};
 use crate::demand::need_of;
 use crate::owner::Owner;
+use crate::trust::could_run;
 
 /// Maximum length of a host's error, in bytes.
 const MAX_ERROR: usize = 1_024;
@@ -33,7 +34,9 @@ impl Owner {
         let need = need_of(spec);
         let nodes = ctx.gossip.members().filter_map(as_candidate(ctx.gossip));
         let able = nodes.filter(|it| {
-            Purpose::Place.admits(&need, it) && ctx.volumes.elsewhere(spec, it.node).is_none()
+            Purpose::Place.admits(&need, it)
+                && could_run(ctx.gossip, &it.node, it.facts.labels, spec)
+                && ctx.volumes.elsewhere(spec, it.node).is_none()
         });
         let (mut likely, others): (Vec<_>, Vec<_>) = able
             .partition(|it| hosts.contains(&it.node) || job.prefetch.hosts.contains_key(&it.node));

@@ -1,0 +1,154 @@
+//! The jobs that the membership log allows on a node. Placement, hosts, the choice of owners and the release of secrets
+//! all use these rules.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use starling_gossip::Gossip;
+use starling_placement::Constraint;
+use starling_placement::select::Exclusion;
+use starling_wire::labels::ISOLATION;
+use starling_wire::{JobSpec, NodeId};
+
+const NAME: &str = "name";
+
+type Labels = BTreeMap<String, String>;
+
+/// The first of the user's constraints that a node's granted labels do not meet. `None` means that the node may have the
+/// job's secrets. A node declares its other labels itself, so they prove nothing, and neither does their absence.
+pub fn ungranted<'a>(gossip: &Gossip, node: &NodeId, spec: &'a JobSpec) -> Option<&'a Constraint> {
+    match gossip.roster().is_admin(node) {
+        true => None,
+        false => first_ungranted(gossip, node, asked_constraints(spec)),
+    }
+}
+
+/// The constraints that a user has written. Implied ones only describe abilities.
+fn asked_constraints(spec: &JobSpec) -> impl Iterator<Item = &Constraint> {
+    let implied = spec.implied_constraints();
+    spec.constraints
+        .iter()
+        .filter(move |it| !implied.contains(it))
+}
+
+fn first_ungranted<'a>(
+    gossip: &Gossip,
+    node: &NodeId,
+    mut asked: impl Iterator<Item = &'a Constraint>,
+) -> Option<&'a Constraint> {
+    let roster = gossip.roster();
+    let granted = roster.member(node).map(|it| &it.labels);
+    asked.find(|constraint| {
+        let key = &constraint.key;
+        let value = granted
+            .and_then(|labels| labels.get(key))
+            .map(String::as_str);
+        let value = value.or_else(|| (key == NAME).then(|| held_name(gossip, node))?);
+        !value.is_some_and(|it| constraint.met_by(&[(key.clone(), it.to_owned())].into()))
+    })
+}
+
+/// The name with which a worker joined, unless it belongs to another node: an admin, or a member that joined earlier and
+/// has not been removed.
+fn held_name<'a>(gossip: &'a Gossip, node: &NodeId) -> Option<&'a str> {
+    let roster = gossip.roster();
+    let own = roster.member(node).filter(|it| !it.name.is_empty())?;
+    let others = roster.members().iter();
+    let mut others = others.filter(|(other, _)| *other != node && !gossip.is_removed(other));
+    let is_taken = others.any(|(other, member)| {
+        let declared = || Some(&gossip.member(other)?.fixed?.name);
+        (member.name == own.name && member.seniority <= own.seniority)
+            || (roster.is_admin(other) && declared() == Some(&own.name))
+    });
+    (!is_taken).then_some(&own.name)
+}
+
+/// Whether the log can keep a job's tasks off any node.
+pub(crate) fn is_restricted(spec: &JobSpec, gossip: &Gossip) -> bool {
+    !spec.secrets.is_empty() || gossip.roster().project_user(&spec.project).is_some()
+}
+
+/// The reason why the log keeps a job's tasks off a node with these declared labels.
+fn check(gossip: &Gossip, node: &NodeId, labels: &Labels, spec: &JobSpec) -> Option<Exclusion> {
+    if !can_isolate(gossip, labels, &spec.project, spec.container.is_some()) {
+        return Some(Exclusion::NoIsolation);
+    }
+    if spec.secrets.is_empty() {
+        return None;
+    }
+    ungranted(gossip, node, spec)
+        .cloned()
+        .map(Exclusion::Ungranted)
+}
+
+/// The reason why the log keeps a job's tasks off a node that meets its constraints.
+pub(crate) fn obstacle(
+    gossip: &Gossip,
+    node: &NodeId,
+    labels: &Labels,
+    spec: &JobSpec,
+) -> Option<Exclusion> {
+    // An unmet constraint is the better explanation.
+    check(gossip, node, labels, spec).filter(|_| meets(labels, spec))
+}
+
+/// Whether the log keeps a job's tasks off a known node. Scouts would still offer it.
+pub(crate) fn has_excluded_nodes(spec: &JobSpec, gossip: &Gossip) -> bool {
+    let mut nodes = gossip.members().filter_map(|it| Some((it.node, it.fixed?)));
+    is_restricted(spec, gossip)
+        && nodes.any(|(node, fixed)| obstacle(gossip, &node, &fixed.labels, spec).is_some())
+}
+
+/// Whether a node with these declared labels could run a job if it had the capacity.
+pub fn could_run(gossip: &Gossip, node: &NodeId, labels: &Labels, spec: &JobSpec) -> bool {
+    meets(labels, spec) && check(gossip, node, labels, spec).is_none()
+}
+
+/// Whether a node gives a project the isolation that it needs, if any.
+fn can_isolate(gossip: &Gossip, labels: &Labels, project: &str, is_container: bool) -> bool {
+    let kind = if is_container {
+        "containers"
+    } else {
+        "processes"
+    };
+    gossip.roster().project_user(project).is_none()
+        || labels
+            .get(ISOLATION)
+            .is_some_and(|it| it == "all" || it == kind)
+}
+
+/// The parts of a job on which these rules depend. A volume's home stores them to choose its successor.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Restrictions {
+    #[serde(rename = "p")]
+    project: String,
+    #[serde(rename = "c")]
+    is_container: bool,
+    /// The constraints for which a worker needs grants.
+    #[serde(rename = "g")]
+    guarded: Vec<Constraint>,
+}
+
+impl Restrictions {
+    /// `None` if no entry of the log could restrict the job.
+    pub(crate) fn of(spec: &JobSpec) -> Option<Self> {
+        let guarded = asked_constraints(spec).filter(|_| !spec.secrets.is_empty());
+        let restrictions = Self {
+            project: spec.project.clone(),
+            is_container: spec.container.is_some(),
+            guarded: guarded.cloned().collect(),
+        };
+        Some(restrictions).filter(|it| !it.project.is_empty() || !it.guarded.is_empty())
+    }
+
+    pub(crate) fn allow(&self, gossip: &Gossip, node: &NodeId, labels: &Labels) -> bool {
+        can_isolate(gossip, labels, &self.project, self.is_container)
+            && (gossip.roster().is_admin(node)
+                || first_ungranted(gossip, node, self.guarded.iter()).is_none())
+    }
+}
+
+fn meets(labels: &Labels, spec: &JobSpec) -> bool {
+    spec.constraints.iter().all(|it| it.met_by(labels))
+}
