@@ -1,11 +1,21 @@
 //! The interface between the API server and a node's membership log and audit log. It is internal to the daemon.
 
+use std::net::{IpAddr, Ipv6Addr};
+
 use futures::future::BoxFuture;
 
 use crate::{AddUser, AddedUser, Answer, ApiError, ApiNode, AuditQuery, AuditRecord, UserView};
 
 /// The header with which the daemon calls its own socket on behalf of a user.
 pub const TICKET_HEADER: &str = "starling-ticket";
+
+/// The address under which the limits of a client are counted. One IPv6 machine can use all addresses of a /64.
+pub fn client_address(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
 
 /// The evidence that a client has presented.
 #[derive(Clone, Copy)]

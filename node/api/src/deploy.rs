@@ -32,6 +32,25 @@ impl DeployRequest {
     }
 }
 
+/// The jobs and projects that a deployment would change.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct CheckRequest {
+    /// The jobs that would be submitted or declared. Their files need not be uploaded.
+    pub jobs: Vec<crate::JobRequest>,
+    /// Further projects whose jobs would be stopped.
+    pub projects: Vec<String>,
+}
+
+/// The result of a check that has passed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct Checked {
+    /// Number of jobs that were checked.
+    pub jobs: usize,
+}
+
 /// The changes that applying a file would make.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]

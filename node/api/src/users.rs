@@ -139,6 +139,10 @@ pub struct AddUser {
     /// Time after which the user's access ends, in milliseconds. Default: never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid_for_ms: Option<u64>,
+    /// The caller, which the server sets.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub added_by: String,
 }
 
 /// A new user. The credential cannot be shown again.
@@ -149,7 +153,8 @@ pub struct AddedUser {
     pub user: UserView,
     /// The one-time line or the token.
     pub credential: String,
-    /// Reasons why other machines may be unable to use the credential; omitted if empty.
+    /// Reasons why other machines may be unable to use the credential, and a deployer's projects that are not isolated;
+    /// omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -174,6 +179,21 @@ pub struct UserView {
     /// The end of its validity, in milliseconds since 1970; omitted if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at_ms: Option<u64>,
+    /// The user that added it, as the audit log names it; omitted if that is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub added_by: Option<String>,
+    /// The node on which it was added; only in the list of users.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub issuer: Option<NodeRef>,
+    /// After a removal: the users that it has added, directly or through others. They stay valid.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added_users: Vec<String>,
+    /// After a removal: the secrets that it could read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exposed: Vec<String>,
+    /// After a removal: the unfinished jobs that it could change. They keep running.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<String>,
 }
 
 /// A request to exchange a one-time line for a key.
@@ -235,6 +255,9 @@ pub struct AuditRecord {
     /// `ok`, an error code, `started` for an operation that reports its outcome in a stream, or `interrupted` if the
     /// client disconnected before the response.
     pub result: String,
+    /// Number of refused requests that the record stands for; omitted unless they were merged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub count: Option<u64>,
 }
 
 impl AuditRecord {
@@ -251,6 +274,7 @@ impl AuditRecord {
             action: action.to_owned(),
             object: object.to_owned(),
             result: result.to_owned(),
+            count: None,
         }
     }
 }

@@ -5,14 +5,19 @@ use hyper::body::Bytes;
 
 use super::escape;
 use crate::{
-    Answer, Client, ClientError, Declaration, DeclaredProject, DeployEvent, DeployRequest,
-    JobFileView, PlanView, RevisionRef, RevisionView, SourceFile, Streamed,
+    Answer, CheckRequest, Checked, Client, ClientError, Declaration, DeclaredProject, DeployEvent,
+    DeployRequest, JobFileView, PlanView, RevisionRef, RevisionView, SourceFile, Streamed,
 };
 
 impl Client {
     /// Returns the changes that applying a file would make.
     pub async fn plan(&self, request: &DeployRequest) -> Result<PlanView, ClientError> {
         self.post("/v1/plan", Some(request)).await
+    }
+
+    /// Checks that the caller may submit these jobs, without changing anything.
+    pub async fn check(&self, request: &CheckRequest) -> Result<Checked, ClientError> {
+        self.post("/v1/check", Some(request)).await
     }
 
     /// Has the daemon apply a file, and streams the progress. Dropping the stream does not cancel the operation.
