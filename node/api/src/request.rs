@@ -425,7 +425,7 @@ pub struct MetricRequest {
     /// Name of a counter that increases by one per unit of work, for example `requests_total`. Series with different
     /// labels are summed. Required.
     pub metric: String,
-    /// Node port that serves the metrics over HTTP. Required.
+    /// Port of the task that serves the metrics over HTTP. Required.
     pub port: u16,
     /// HTTP path of the metrics. Default: `/metrics`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -143,6 +143,7 @@ fn node_problems(node: &NodeView) -> impl Iterator<Item = Problem> {
             ),
             (HealthLevel::Warning, clock_off(node)),
             (HealthLevel::Error, blocked_port(node)),
+            (HealthLevel::Warning, unisolated_tasks(node)),
         ],
     };
     found.into_iter().filter_map(|(level, text)| {
@@ -151,6 +152,14 @@ fn node_problems(node: &NodeView) -> impl Iterator<Item = Problem> {
             ..Problem::new(level, text?)
         })
     })
+}
+
+fn unisolated_tasks(node: &NodeView) -> Option<String> {
+    let projects = node.labels.get(NodeView::UNISOLATED_TASKS)?;
+    Some(format!(
+        "{} runs tasks that are not isolated, because they started before their project was ({projects}); restart them",
+        node.reference().label()
+    ))
 }
 
 fn blocked_port(node: &NodeView) -> Option<String> {

@@ -2,6 +2,7 @@
 //! processes.
 
 mod faults;
+mod isolation;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -141,6 +142,7 @@ impl Executors {
         let mut running: BTreeSet<Key> = running.map(|held| (held.task, held.epoch)).collect();
         running.extend(containers.running());
         let ports = Arc::new(DynamicPorts::open(&config.dir, &running));
+        containers.isolated().release(|key| !running.contains(key));
         let bounds = (config.logs_bytes, config.logs_tasks);
         let logs = Logs::open(&config.dir, bounds, running).await;
         let executors = Self {
@@ -358,6 +360,7 @@ impl Executors {
 
     /// Adds this node's ports, devices, QEMU and supervisor to a launch.
     fn prepare(&self, launch: &mut Launch) -> Result<(), Box<dyn std::error::Error>> {
+        self.check_isolation(launch)?;
         self.ports.assign(launch)?;
         match &mut launch.machine {
             Some(machine) => machine.run_by(self.qemu.clone()),
@@ -433,6 +436,9 @@ impl Executor for Executors {
         ];
         Box::pin(async move {
             futures::future::join_all(both).await;
+            if self.processes.task_pids().all().is_empty() {
+                self.containers.isolated().clear().await;
+            }
         })
     }
 }

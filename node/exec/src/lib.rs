@@ -9,6 +9,7 @@ mod executors;
 mod freeze;
 mod group;
 mod ports;
+mod projects;
 
 use std::ffi::OsString;
 
@@ -23,6 +24,12 @@ pub use devices::{Declaration, DeclarationError, Devices};
 pub use error::{CommandError, RuntimeError};
 pub use executors::{ExecEvents, Executors, TaskNetwork};
 pub use freeze::{FreezeError, Frozen};
+#[doc(hidden)]
+pub use projects::{IsolatedTasks, IsolationError, IsolationSupport};
+#[doc(hidden)]
+pub use starling_runner::listening::is_served_by;
+#[doc(hidden)]
+pub use starling_runner::project::{PROJECT_USERS, Project, ProjectLimits};
 pub use starling_runner::{
     Allocation, CommandOutput, Dialogue, ExecConfig, ExecError, ExecEvent, Executor, InsideError,
     Isolation, Launch, Machine, PASSABLE, Processes, Qemu, RunnerPid, Size, TaskLimits, TaskPids,

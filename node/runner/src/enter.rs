@@ -15,13 +15,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use rustix::process::{Gid, Signal, Uid, getppid, set_parent_process_death_signal};
-use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use rustix::thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use crate::context::{self, UserIds};
-use crate::isolation;
 use crate::runner::reason;
 use crate::vms::{End, Machine, supervise};
 use crate::watchdog;
+use crate::{isolation, private_mounts};
 
 /// The exit code of a task whose program did not start.
 pub(crate) const NOT_STARTED: i32 = 127;
@@ -36,6 +36,9 @@ const BEST_EFFORT: &str = "best-effort";
 const DEVICE: &str = "device";
 const DENIED_DEVICE: &str = "denied-device";
 const MOUNTS_OF: &str = "mounts-of";
+const ISOLATED: &str = "isolated";
+const HIDDEN: &str = "hidden";
+const OWN_PATH: &str = "own-path";
 /// The exit code of a task whose virtual machine failed.
 const FAILED: i32 = 1;
 
@@ -52,6 +55,12 @@ pub(crate) struct Plan {
     pub(crate) denied_devices: Vec<PathBuf>,
     /// The PID of the process whose mount namespace to join.
     pub(crate) mounts_of: Option<u32>,
+    /// Whether the task belongs to an isolated project. Without `mounts_of`, it gets a new mount namespace.
+    pub(crate) is_isolated: bool,
+    /// The directories that are empty in that namespace.
+    pub(crate) hidden: Vec<PathBuf>,
+    /// The paths that remain in it.
+    pub(crate) own_paths: Vec<PathBuf>,
     /// The PID of the parent whose death kills this process.
     pub(crate) leash: Option<u32>,
     /// The user, primary group and supplementary groups to switch to.
@@ -69,7 +78,10 @@ impl Plan {
     pub(crate) fn to_args(&self) -> Vec<OsString> {
         let mut args: Vec<OsString> = Vec::new();
         args.extend(self.is_best_effort.then(|| BEST_EFFORT.into()));
+        args.extend(self.is_isolated.then(|| ISOLATED.into()));
         for (option, files) in [
+            (HIDDEN, &self.hidden),
+            (OWN_PATH, &self.own_paths),
             (DEVICE, &self.devices),
             (DENIED_DEVICE, &self.denied_devices),
         ] {
@@ -114,6 +126,9 @@ impl Plan {
         let count: usize = loop {
             match args.next()?.to_str()? {
                 BEST_EFFORT => options.is_best_effort = true,
+                ISOLATED => options.is_isolated = true,
+                HIDDEN => options.hidden.push(args.next()?.into()),
+                OWN_PATH => options.own_paths.push(args.next()?.into()),
                 DEVICE => options.devices.push(args.next()?.into()),
                 DENIED_DEVICE => options.denied_devices.push(args.next()?.into()),
                 MOUNTS_OF => options.mounts_of = Some(args.next()?.to_str()?.parse().ok()?),
@@ -240,7 +255,7 @@ pub(crate) fn become_program(plan: &Plan) -> String {
     reason(&error, &plan.program, Path::new("."))
 }
 
-/// Joins the control groups, restricts devices and switches user.
+/// Joins the control groups, restricts mounts and devices, and switches user.
 fn prepare(plan: &Plan) -> Result<(), String> {
     for cgroup_file in &plan.cgroup_files {
         if let Err(error) = fs::write(cgroup_file, "0") {
@@ -253,6 +268,15 @@ fn prepare(plan: &Plan) -> Result<(), String> {
     if let Some(pid) = plan.mounts_of {
         isolation::join_mounts(pid)
             .map_err(|error| format!("cannot enter the task's mount namespace: {error}"))?;
+    }
+    let mut dir = None;
+    if plan.is_isolated {
+        let failed = |error| format!("cannot isolate the task: {error}");
+        if plan.mounts_of.is_none() {
+            dir = Some(std::env::current_dir().map_err(failed)?);
+            private_mounts::enter(&plan.hidden, &plan.own_paths).map_err(failed)?;
+        }
+        set_no_new_privs(true).map_err(|error| failed(error.into()))?;
     }
     if !plan.devices.is_empty() || !plan.denied_devices.is_empty() {
         let user = plan.user.as_ref().map(|(uid, ..)| *uid);
@@ -273,6 +297,15 @@ fn prepare(plan: &Plan) -> Result<(), String> {
             return Err(format!("cannot become user {}: {error}", uid.as_raw()));
         }
     }
+    if let Some(dir) = dir {
+        // Root entered it, before the mounts. From there, relative paths would lead to the hidden directories.
+        std::env::set_current_dir(&dir).map_err(|error| {
+            format!(
+                "`{}`: an isolated project cannot enter the directory: {error}; omit `dir`",
+                dir.display()
+            )
+        })?;
+    }
     if let Some(parent) = plan.leash {
         // Last, because a change of the user undoes it.
         if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
@@ -292,6 +325,9 @@ mod tests {
     #[test]
     fn a_plan_round_trips_through_arguments() {
         let plan = Plan {
+            is_isolated: true,
+            hidden: vec!["/data".into()],
+            own_paths: vec!["/data/a".into(), "hidden".into()],
             cgroup_files: vec!["/a/cgroup.procs".into(), "/b".into()],
             is_best_effort: true,
             devices: vec!["/dev/a".into()],

@@ -22,6 +22,7 @@ use crate::context::{TaskContext, UserIds};
 use crate::enter::{INSIDE, Plan};
 use crate::error::InsideError;
 use crate::isolation;
+use crate::project::PROJECT_USERS;
 use crate::runner::{Key, resolve};
 use crate::terminal::{Size, Terminal};
 
@@ -213,7 +214,12 @@ impl Inside {
         })?;
         let is_root = rustix::process::geteuid().is_root();
         let status = fs::read_to_string(format!("/proc/{pid}/status")).map_err(gone)?;
+        let is_isolated = context
+            .user
+            .as_ref()
+            .is_some_and(|user| PROJECT_USERS.contains(&user.0));
         let plan = Plan {
+            is_isolated,
             // Only root may move a process from the daemon's groups to a task's.
             cgroup_files: if is_root {
                 cgroup_files(pid)
@@ -221,7 +227,8 @@ impl Inside {
                 Vec::new()
             },
             is_best_effort: isolation::is_best_effort(pid),
-            mounts_of: (is_root && isolation::has_other_mounts(pid)).then_some(pid),
+            mounts_of: (is_isolated || (is_root && isolation::has_other_mounts(pid)))
+                .then_some(pid),
             leash: Some(std::process::id()),
             // A task that started as root may have changed its user itself.
             user: context
@@ -243,7 +250,8 @@ impl Inside {
             .arg(INSIDE)
             .args(plan.to_args())
             .env_clear()
-            .current_dir(dir);
+            // The directory may exist only in the task's mount namespace.
+            .current_dir(if is_isolated { "/".into() } else { dir });
         context.pass_to_step(command.as_std_mut());
         Ok(command)
     }

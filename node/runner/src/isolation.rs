@@ -19,14 +19,16 @@ use starling_placement::{Priority, items};
 use starling_wire::JobSpec;
 use thread_priority::{NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy};
 
+use crate::project::Project;
+
 /// The `oom_score_adj` of best-effort tasks. At this maximum, the OOM killer chooses them before all other processes.
 pub const BEST_EFFORT_OOM_SCORE: i16 = 1_000;
 /// The niceness of the lowest priority.
 const MAX_NICE: i32 = 19;
 /// An omitted argument of `mount`.
-const OMITTED: Option<&Path> = None;
+pub(crate) const OMITTED: Option<&Path> = None;
 
-/// A task's CPU weight, priority, port and devices.
+/// A task's CPU weight, priority, port, devices and isolated project.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -52,6 +54,10 @@ pub struct Isolation {
     /// The device files that a process task must not open.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub denied_devices: Vec<PathBuf>,
+    /// The task's project, if it is isolated.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub project: Option<Box<Project>>,
 }
 
 impl Isolation {

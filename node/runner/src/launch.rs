@@ -205,6 +205,7 @@ impl Launch {
             memory_limit: None,
             isolation: Isolation {
                 is_best_effort: self.isolation.is_best_effort,
+                project: self.isolation.project.clone(),
                 ..Isolation::default()
             },
             container: Some(Box::new(container)),

@@ -31,7 +31,11 @@ mod open_files;
 #[doc(hidden)]
 pub mod paths;
 #[doc(hidden)]
+pub mod private_mounts;
+#[doc(hidden)]
 pub mod procfs;
+#[doc(hidden)]
+pub mod project;
 #[doc(hidden)]
 pub mod protocol;
 #[doc(hidden)]

@@ -1,13 +1,15 @@
 //! Reads the listening TCP and UDP ports of a network namespace from `/proc`.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// The state codes of a listening TCP socket and of an unconnected UDP socket.
 const LISTENS: &str = "0A";
 const UNCONNECTED: &str = "07";
 /// Start of the default ephemeral port range. UDP clients have ports open in this range.
-const FIRST_EPHEMERAL_PORT: u16 = 32_768;
+pub const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 
 /// The listening TCP ports in a process's network namespace, excluding loopback. `None` if they cannot be read.
 pub fn tcp_ports(pid: u32) -> Option<BTreeSet<u16>> {
@@ -31,31 +33,83 @@ fn read(pid: u32, protocol: &str, state: &str) -> Option<BTreeSet<u16>> {
 }
 
 fn parse(text: &str, state: &str) -> BTreeSet<u16> {
-    let sockets = text.lines().skip(1).filter_map(|line| {
-        let mut fields = line.split_ascii_whitespace().skip(1);
-        let (address, port) = fields.next()?.split_once(':')?;
-        let listens = fields.nth(1)? == state && !is_loopback(address);
-        u16::from_str_radix(port, 16).ok().filter(|_| listens)
-    });
-    sockets.collect()
+    let sockets = text.lines().filter_map(Socket::parse);
+    let reachable =
+        sockets.filter(|it| it.state == state && !it.address.ip().to_canonical().is_loopback());
+    reachable.map(|it| it.address.port()).collect()
 }
 
-/// Whether an address from `/proc/net` is a loopback address. The kernel prints it as 32-bit words in host byte order.
-fn is_loopback(address: &str) -> bool {
-    let bytes = address.as_bytes();
-    let bytes: Vec<u8> = bytes
-        .chunks(2)
-        .filter_map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok())
-        .collect();
-    let words = bytes.chunks_exact(4).map(|word| {
-        let word: [u8; 4] = word.try_into().unwrap_or_default();
-        u32::from_be_bytes(u32::from_be_bytes(word).to_ne_bytes())
-    });
-    match words.collect::<Vec<u32>>()[..] {
-        [word] => word >> 24 == 127,
-        [0, 0, 0, last] => last == 1,
-        [0, 0, 0xffff, last] => last >> 24 == 127,
-        _ => false,
+/// Whether a connection to a loopback port of this network namespace leads to a socket of this user, and to no other.
+pub fn is_served_by(user: u32, to: SocketAddr) -> bool {
+    let listeners = |file| {
+        let lines = File::open(file)
+            .into_iter()
+            .flat_map(|it| BufReader::new(it).lines().skip(1));
+        // The kernel lists the listeners first, and there may be very many connections.
+        let listener = |line: String| {
+            Socket::parse(&line)
+                .filter(|it| it.state == LISTENS)
+                .map(|it| (it.address, it.user))
+        };
+        lines.map_while(Result::ok).map_while(listener)
+    };
+    let all = ["/proc/self/net/tcp", "/proc/self/net/tcp6"]
+        .into_iter()
+        .flat_map(listeners);
+    let accepts = |at: &SocketAddr| {
+        let ip = at.ip().to_canonical();
+        at.port() == to.port() && (ip.is_unspecified() || ip == to.ip())
+    };
+    let users: BTreeSet<Option<u32>> = all.filter(|it| accepts(&it.0)).map(|it| it.1).collect();
+    users == BTreeSet::from([Some(user)])
+}
+
+/// The unconnected UDP sockets of this network namespace, each with its user.
+pub fn udp_sockets() -> Vec<(u32, SocketAddr)> {
+    let text = ["/proc/self/net/udp", "/proc/self/net/udp6"].map(fs::read_to_string);
+    let sockets = text
+        .iter()
+        .flatten()
+        .flat_map(|it| it.lines())
+        .filter_map(Socket::parse);
+    let unconnected = sockets.filter(|it| it.state == UNCONNECTED);
+    unconnected
+        .filter_map(|it| Some((it.user?, it.address)))
+        .collect()
+}
+
+/// A line of `/proc/net/tcp` or a similar file.
+struct Socket<'a> {
+    address: SocketAddr,
+    state: &'a str,
+    user: Option<u32>,
+}
+
+impl<'a> Socket<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
+        let mut fields = line.split_ascii_whitespace().skip(1);
+        let (address, port) = fields.next()?.split_once(':')?;
+        Some(Self {
+            address: (parse_address(address)?, u16::from_str_radix(port, 16).ok()?).into(),
+            state: fields.nth(1)?,
+            user: fields.nth(3).and_then(|it| it.parse().ok()),
+        })
+    }
+}
+
+/// The kernel prints an address as 32-bit words in host byte order.
+fn parse_address(text: &str) -> Option<IpAddr> {
+    let mut bytes = Vec::new();
+    for at in (0..text.len()).step_by(8) {
+        bytes.extend(
+            u32::from_str_radix(text.get(at..at + 8)?, 16)
+                .ok()?
+                .to_ne_bytes(),
+        );
+    }
+    match <[u8; 4]>::try_from(&bytes[..]) {
+        Ok(bytes) => Some(Ipv4Addr::from(bytes).into()),
+        Err(_) => Some(Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).into()),
     }
 }
 
@@ -86,6 +140,11 @@ mod tests {
         let port = listener.local_addr().expect("an address").port();
         let ports = tcp_ports(std::process::id()).expect("this machine has /proc");
         assert!(ports.contains(&port));
+        let (me, to) = (
+            rustix::process::geteuid().as_raw(),
+            (Ipv4Addr::LOCALHOST, port).into(),
+        );
+        assert!(is_served_by(me, to) && !is_served_by(me + 1, to));
         let socket = std::net::UdpSocket::bind("0.0.0.0:0").expect("a port");
         let port = socket.local_addr().expect("an address").port();
         let open = read(std::process::id(), "udp", UNCONNECTED).expect("this machine has /proc");

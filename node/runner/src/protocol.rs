@@ -67,6 +67,8 @@ pub(crate) struct Settings {
     pub(crate) knows_resizing: bool,
     /// Whether the daemon can decode [`Event::HasContexts`].
     pub(crate) knows_contexts: bool,
+    /// Whether the daemon can decode [`Event::CanIsolate`].
+    pub(crate) knows_isolation: bool,
 }
 
 impl Default for Settings {
@@ -81,6 +83,7 @@ impl Default for Settings {
             clean_environment: false,
             knows_resizing: false,
             knows_contexts: false,
+            knows_isolation: false,
         }
     }
 }
@@ -107,6 +110,8 @@ pub(crate) enum Event {
     HasContexts,
     /// The reply to [`Request::Context`]: `None` unless the task is running.
     Context(TaskId, Epoch, Option<TaskContext>),
+    /// The runner isolates projects. Precedes [`Event::Ready`], if the hello asked for it.
+    CanIsolate,
 }
 
 /// Why a frame is invalid.

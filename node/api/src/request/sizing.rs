@@ -222,7 +222,7 @@ pub(super) struct ProgressRequest {
     /// `requests_total`. Series with different labels are summed. Default: none; processes can write their progress to
     /// `STARLING_PROGRESS`.
     metric: Option<String>,
-    /// Node port that serves the metrics over HTTP. Required with `metric`, unless `expose` has `"auto"`.
+    /// Port of the task that serves the metrics over HTTP. Required with `metric`, unless `expose` has `"auto"`.
     port: Option<u16>,
     /// HTTP path of the metrics. Default: `/metrics`.
     path: Option<String>,

@@ -11,26 +11,30 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use starling_api::NodeView;
-use starling_engine::trust::Roster;
 use starling_engine::{
     CommandError, Effect, Effects, Engine, Event, Input, Reply, RequestId, Settled, TaskEvent,
     VolumeEvent,
 };
-use starling_exec::{ExecEvent, ExecEvents, Executor as _, Executors, Launch, TaskLimits};
+use starling_exec::{
+    ExecEvent, ExecEvents, Executor as _, Executors, Launch, Project, ProjectLimits, TaskLimits,
+};
 use starling_local::clock::Clock;
 use starling_local::handle::{EventLog, Request};
+use starling_local::notes::Notes;
+use starling_local::trust::Published;
 use starling_net::NetEvent;
 use starling_placement::Capability;
 use starling_services::ForProcesses;
 use starling_transfer::Stage;
 use starling_views::views;
 use starling_volumes::VolumeTransfers;
-use starling_wire::{NodeId, NodeStatic, Outcome};
+use starling_wire::{JobSpec, NodeId, NodeStatic, Outcome};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::clones::CloneDetector;
 use super::decisions::Decisions;
 use super::fetches::Fetches;
+use super::isolation::{self, IsolationLabel};
 use super::journal::{Journal, Stored};
 use super::launch::{launch, to_task_event};
 use super::links::Links;
@@ -61,6 +65,7 @@ pub struct Parts {
     pub services: ForProcesses,
     /// This node's restrictions on tasks.
     pub rules: TaskRules,
+    pub isolation: IsolationLabel,
     pub exec_events: ExecEvents,
     /// Prepares tasks that have files.
     pub stage: Stage,
@@ -78,8 +83,9 @@ pub struct Parts {
     pub events: EventLog,
     /// Signals changes of this node's tasks.
     pub task_changes: watch::Sender<()>,
-    /// Publishes the engine's roster.
-    pub roster: watch::Sender<Arc<Roster>>,
+    /// Publishes the engine's roster and date.
+    pub trust: Published,
+    pub notes: Arc<std::sync::Mutex<Notes>>,
     /// Publishes the progress of joining.
     pub join: watch::Sender<JoinState>,
 }
@@ -152,6 +158,7 @@ impl Driver {
                 self.drain_inputs(&mut fx);
                 let now = self.parts.clock.now();
                 self.parts.engine.tick(now, &mut fx);
+                self.parts.trust.update(&self.parts.engine, now);
                 self.execute(fx);
                 self.write();
                 self.fetches.follow(&self.parts.engine, &self.parts.stage);
@@ -255,10 +262,7 @@ impl Driver {
             self.parts.task_changes.send_replace(());
         }
         self.parts.engine.handle(now, input, fx);
-        let roster = self.parts.engine.roster();
-        if !Arc::ptr_eq(&self.parts.roster.borrow(), roster) {
-            self.parts.roster.send_replace(Arc::clone(roster));
-        }
+        self.parts.trust.update_roster(&self.parts.engine);
     }
 
     fn request(&mut self, request: Request, fx: &mut Effects) {
@@ -296,6 +300,16 @@ impl Driver {
             [(NodeView::BLOCKED_PORT, port.as_deref())],
             &mut self.fixed.labels,
         );
+        let (engine, executor) = (&self.parts.engine, &self.parts.executor);
+        has_changed |= self
+            .parts
+            .isolation
+            .update(executor, &mut self.fixed.labels);
+        has_changed |= isolation::update_unisolated(engine, executor, &mut self.fixed.labels);
+        executor
+            .containers()
+            .isolated()
+            .set_limits(isolation::limits(engine));
         let Capability { label, value, .. } = Capability::RESIZING;
         if !self.fixed.labels.contains_key(label) && self.parts.executor.can_resize() {
             self.fixed.labels.insert(label.to_owned(), value.to_owned());
@@ -310,11 +324,14 @@ impl Driver {
     fn warn_of_clones(&mut self) {
         let members = self.parts.engine.gossip().members();
         for (node, [one, other]) in self.clones.observe(self.parts.clock.now(), members) {
-            tracing::warn!(
-                node = %node.short(),
+            let text = format!(
                 "two daemons, {one} and {other}, share this node ID because a data directory was copied; stop \
                  one, delete its data directory, and join it again"
             );
+            tracing::warn!(node = %node.short(), "{text}");
+            let notes = self.parts.notes.lock();
+            let mut notes = notes.unwrap_or_else(std::sync::PoisonError::into_inner);
+            notes.note_clone(node, text);
         }
     }
 
@@ -406,6 +423,9 @@ impl Driver {
         let event = match event {
             ExecEvent::Containers(engine) => {
                 self.fixed.set_containers(engine);
+                self.parts
+                    .isolation
+                    .update(&self.parts.executor, &mut self.fixed.labels);
                 return self.feed(Input::Fixed(self.fixed.clone()), fx);
             }
             ExecEvent::Ended {
@@ -479,7 +499,7 @@ impl Driver {
     }
 
     fn act(&mut self, effects: Vec<Effect>) {
-        let (mut leases, mut reports) = (Vec::new(), Vec::new());
+        let (mut leases, mut reports, mut limits) = (Vec::new(), Vec::new(), None);
         if effects.iter().any(super::task_changes::changes_tasks) {
             self.parts.task_changes.send_replace(());
         }
@@ -501,12 +521,9 @@ impl Driver {
                     let mut launch = launch(task, epoch, &spec, &self.name);
                     launch.note = note;
                     launch.lease = lease.map(|until| self.parts.clock.monotonic(until));
-                    let variables = self.parts.services.give(&spec);
-                    if let Err(error) = variables.map(|it| launch.env.extend(it)) {
-                        self.parts.stage.refuse((task, epoch), error.to_string());
-                    } else if let Err(reason) = self.parts.rules.apply(&mut launch, &spec) {
+                    if let Err(reason) = self.complete(&mut launch, &spec, &mut limits) {
                         self.parts.stage.refuse((task, epoch), reason);
-                    } else if Stage::is_for(&spec) {
+                    } else if Stage::is_for(&spec) || launch.isolation.project.is_some() {
                         self.parts.stage.begin(launch, spec);
                     } else {
                         self.launches.push(launch);
@@ -561,6 +578,38 @@ impl Driver {
                 _ => {}
             }
         }
+    }
+
+    /// Adds the project's isolation, the service addresses and the node's rules to a launch. `limits` caches the limits
+    /// of all projects. The error is a message for users.
+    fn complete(
+        &self,
+        launch: &mut Launch,
+        spec: &JobSpec,
+        limits: &mut Option<BTreeMap<u32, ProjectLimits>>,
+    ) -> Result<(), String> {
+        let engine = &self.parts.engine;
+        let user = engine.roster().project_user(&spec.project);
+        let services = self
+            .parts
+            .services
+            .give(spec, user)
+            .map_err(|error| error.to_string())?;
+        launch.isolation.project = user.map(|user| {
+            let limits = limits.get_or_insert_with(|| isolation::limits(engine));
+            Box::new(Project {
+                user,
+                limits: limits.get(&user).copied().unwrap_or_default(),
+                services: services.iter().map(|(_, address)| *address).collect(),
+                ..Project::default()
+            })
+        });
+        launch.env.extend(
+            services
+                .into_iter()
+                .map(|(name, address)| (name, address.to_string())),
+        );
+        self.parts.rules.apply(launch, spec)
     }
 
     fn publish(&mut self, event: &Event) {

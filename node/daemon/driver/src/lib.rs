@@ -10,6 +10,7 @@ mod decisions;
 pub mod driver;
 pub mod faults;
 mod fetches;
+pub mod isolation;
 mod journal;
 pub mod launch;
 pub mod links;

@@ -119,7 +119,7 @@ fn due(engine: &Engine) -> Vec<(Key, Counter)> {
     if named.is_empty() {
         return Vec::new();
     }
-    let held = engine.held().filter(|held| held.ended.is_none());
+    let held = engine.held().filter(|held| held.runs);
     let due = held.filter_map(|held| {
         let counter = named.get(&held.task.job)?.clone();
         Some(((held.task, held.epoch), counter))

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use starling_exec::{Launch, UserError, user_ids};
+use starling_exec::{Launch, PROJECT_USERS, UserError, user_ids};
 use starling_transfer::ImageDirs;
 use starling_volumes::dirs::VolumeDirs;
 use starling_wire::JobSpec;
@@ -44,6 +44,8 @@ pub struct TaskRules {
     images: ImageDirs,
     /// The directories of process volumes.
     volumes: VolumeDirs,
+    /// The directories that the processes of isolated projects do not see.
+    hidden: Vec<PathBuf>,
 }
 
 impl TaskRules {
@@ -57,6 +59,11 @@ impl TaskRules {
         let open = Self {
             images,
             volumes: VolumeDirs::of(data_dir),
+            // The directory of volumes may be a link to another disk.
+            hidden: [data_dir, &VolumeDirs::of(data_dir).path("")]
+                .into_iter()
+                .flat_map(std::path::absolute)
+                .collect(),
             ..Self::default()
         };
         if !rustix::process::geteuid().is_root() {
@@ -114,7 +121,20 @@ impl TaskRules {
             // A container's users come from its image.
             return Ok(());
         }
-        if let (Some(user), Some(allowed)) = (&launch.user, &self.allowed) {
+        let number = launch.user.as_ref().and_then(|user| user.parse().ok());
+        if let Some(project) = &mut launch.isolation.project {
+            if launch.user.replace(project.user.to_string()).is_some() {
+                return Err("the tasks of an isolated project run as the project's user; remove `user` from the job".to_owned());
+            }
+            project.hidden.clone_from(&self.hidden);
+            let files = spec.vm.iter().flat_map(|vm| vm.files()).map(Path::new);
+            let files = files.filter(|file| file.is_absolute() && file.is_file());
+            project.paths.extend(files.map(Path::to_owned));
+        } else if let Some(uid) = number.filter(|uid| PROJECT_USERS.contains(uid)) {
+            return Err(format!(
+                "the user ID {uid} is reserved for isolated projects; choose another `user`"
+            ));
+        } else if let (Some(user), Some(allowed)) = (&launch.user, &self.allowed) {
             let (uid, _) = user_ids(user).map_err(|error| error.to_string())?;
             if !allowed.contains(&uid) {
                 return Err(format!(

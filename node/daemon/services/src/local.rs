@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use starling_engine::{Engine, JobState, TaskState};
-use starling_exec::{TaskNetwork, shared_networks};
+use starling_exec::{IsolatedTasks, TaskNetwork, shared_networks};
 use starling_peer::caller::Caller;
 use starling_wire::{Epoch, JobId, JobSpec, TaskId, Transport};
 use tokio::net::{TcpStream, UdpSocket};
@@ -96,6 +96,10 @@ impl LocalEndpoints {
             addresses: Arc::default(),
             own_addresses: Arc::default(),
         }
+    }
+
+    pub(crate) fn isolated(&self) -> &Arc<IsolatedTasks> {
+        self.network.containers.isolated()
     }
 
     /// Subscribes to the snapshots. The initial value is `None` if there was no subscriber before.
@@ -325,7 +329,8 @@ impl LocalEndpoints {
             channel.ok_or_else(|| format!("task {} has no port {}", key.0, port_id.1))?
         };
         let known = self.addresses().get(&(key, port_id)).copied();
-        let at = match known {
+        // An isolated process may have left its port to another program.
+        let at = match known.filter(|_| self.isolated().process_user(key).is_none()) {
             Some(at) => at,
             None => channel
                 .address(&self.network, key)

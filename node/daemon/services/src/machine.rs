@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
+use starling_engine::trust::Roster;
 use starling_exec::SharedNetwork;
+use starling_wire::trust::UserRole;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -107,8 +109,14 @@ impl Names for MachineNames {
             .chain(sleepers.map(|sleeper| sleeper.endpoint))
             .map(|endpoint| (endpoint.project, endpoint.name))
             .collect();
-        let Some(query) = resolve_name(strip_port(bare).1, &services) else {
-            return Some(Lookup::Shared(code_without_service(bare, &services)));
+        let roster = directory.engine().roster().borrow().clone();
+        let restricted = restricted_projects(&roster);
+        let Some(query) = resolve_name(strip_port(bare).1, &services, &restricted) else {
+            return Some(Lookup::Shared(code_without_service(
+                bare,
+                &services,
+                &restricted,
+            )));
         };
         let Some(address) = self.segment.address(&query).await else {
             return Some(Lookup::Refused(ResponseCode::NXDomain));
@@ -125,8 +133,26 @@ impl Names for MachineNames {
     }
 }
 
+/// The projects whose jobs get names only below the project's: isolated ones, and those that a deployer can change. The
+/// jobs of a revoked deployer may still run.
+fn restricted_projects(roster: &Roster) -> BTreeSet<&str> {
+    let deployed = roster
+        .credentials()
+        .values()
+        .filter_map(|it| match &it.credential.role {
+            UserRole::Deployer { projects, .. } => Some(projects),
+            _ => None,
+        });
+    let all = deployed.flatten().chain(roster.isolated().keys());
+    all.map(String::as_str).collect()
+}
+
 /// The response code for a name that is not a service. NXDOMAIN would also deny all names below it (RFC 8020).
-fn code_without_service(name: &str, services: &BTreeSet<(String, String)>) -> ResponseCode {
+fn code_without_service(
+    name: &str,
+    services: &BTreeSet<(String, String)>,
+    restricted: &BTreeSet<&str>,
+) -> ResponseCode {
     let suffix = format!(".{name}");
     let is_below = |(project, service): &(String, String)| {
         let whole = format!("{service}.{project}").to_ascii_lowercase();
@@ -134,7 +160,9 @@ fn code_without_service(name: &str, services: &BTreeSet<(String, String)>) -> Re
     };
     let service = ["_tcp.", "_udp."].map(|label| name.strip_prefix(label));
     let mut service = service.into_iter().flatten();
-    if services.iter().any(is_below) || service.any(|it| resolve_name(it, services).is_some()) {
+    if services.iter().any(is_below)
+        || service.any(|it| resolve_name(it, services, restricted).is_some())
+    {
         ResponseCode::NoError
     } else {
         ResponseCode::NXDomain
@@ -142,16 +170,22 @@ fn code_without_service(name: &str, services: &BTreeSet<(String, String)>) -> Re
 }
 
 /// Resolves `SERVICE.PROJECT`, or `SERVICE` if that is unique, among these (project, name) pairs. Either form may be
-/// prefixed with a task index.
-fn resolve_name(name: &str, services: &BTreeSet<(String, String)>) -> Option<ServiceQuery> {
+/// prefixed with a task index. The `restricted` projects have only the first form.
+fn resolve_name(
+    name: &str,
+    services: &BTreeSet<(String, String)>,
+    restricted: &BTreeSet<&str>,
+) -> Option<ServiceQuery> {
     let find = |text: &str| {
         let is_whole = |(project, name): &&(String, String)| match &project[..] {
             "" => name.eq_ignore_ascii_case(text),
+            // The job `vault.eu` of `shop` would take a name of the project `eu.shop`.
+            project if restricted.contains(project) && name.contains('.') => false,
             project => format!("{name}.{project}").eq_ignore_ascii_case(text),
         };
-        let mut named = services
-            .iter()
-            .filter(|(_, name)| name.eq_ignore_ascii_case(text));
+        let mut named = services.iter().filter(|(project, name)| {
+            name.eq_ignore_ascii_case(text) && !restricted.contains(&**project)
+        });
         let only = || named.next().filter(|_| named.next().is_none());
         let (project, name) = services.iter().find(is_whole).or_else(only)?.clone();
         Some(Service::Job { project, name })
@@ -174,10 +208,13 @@ mod tests {
     fn a_name_exists_if_names_below_it_do() {
         let services = [("Shop".to_owned(), "db".to_owned())].into();
         for name in ["shop", "_tcp.db", "_udp.db.shop"] {
-            assert_eq!(code_without_service(name, &services), ResponseCode::NoError);
+            assert_eq!(
+                code_without_service(name, &services, &BTreeSet::new()),
+                ResponseCode::NoError
+            );
         }
         for name in ["nas", "hop", "web.shop", "_tcp.web"] {
-            let code = code_without_service(name, &services);
+            let code = code_without_service(name, &services, &BTreeSet::new());
             assert_eq!(code, ResponseCode::NXDomain);
         }
     }
@@ -187,7 +224,8 @@ mod tests {
         let service = |(project, name): (&str, &str)| (project.to_owned(), name.to_owned());
         let services = [("", "dns"), ("shop", "db"), ("zoo", "db"), ("zoo", "Web")];
         let services = services.map(service).into();
-        let resolve_name = |name| resolve_name(name, &services).map(|query| query.to_string());
+        let resolve_name =
+            |name| resolve_name(name, &services, &BTreeSet::new()).map(|query| query.to_string());
         for (name, expected) in [
             ("dns", Some("dns")),
             ("db.shop", Some("shop/db")),
@@ -199,6 +237,30 @@ mod tests {
             ("x.dns", None),
         ] {
             assert_eq!(resolve_name(name).as_deref(), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_restricted_project_gets_only_names_below_its_own() {
+        let services = [
+            ("home", "db"),
+            ("shop", "db"),
+            ("shop", "nas"),
+            ("shop", "vault.bank"),
+            ("shop", "web.eu"),
+        ];
+        let services = services.map(|(a, b)| (a.to_owned(), b.to_owned())).into();
+        let found = |name| {
+            Some(
+                resolve_name(name, &services, &["shop"].into())?
+                    .service
+                    .to_string(),
+            )
+        };
+        assert_eq!(found("nas.shop").as_deref(), Some("shop/nas"));
+        assert_eq!(found("db").as_deref(), Some("home/db"));
+        for name in ["nas", "0.nas", "vault.bank", "web.eu.shop"] {
+            assert_eq!(found(name), None, "{name}");
         }
     }
 }

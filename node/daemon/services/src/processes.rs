@@ -13,6 +13,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use starling_engine::Engine;
+use starling_exec::IsolatedTasks;
 use starling_wire::{JobSpec, NodeId, Transport};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -44,11 +45,13 @@ struct Named {
     name: String,
     /// 0 selects the tasks' first port.
     port: u16,
+    /// The user of the client's project, if it is isolated. The firewall reserves the address for that user.
+    client: Option<u32>,
 }
 
 impl Named {
     /// Parses `db`, `db:5432`, or `shop/db` for a service in another project.
-    fn new(job: &JobSpec, text: &str) -> Self {
+    fn new(job: &JobSpec, text: &str, client: Option<u32>) -> Self {
         let (project, name) = text.split_once('/').unwrap_or((&job.project, text));
         let with_port = name.rsplit_once(':');
         let with_port = with_port.and_then(|(name, port)| Some((name, port.parse().ok()?)));
@@ -57,17 +60,21 @@ impl Named {
             project: project.to_owned(),
             name: name.to_owned(),
             port,
+            client,
         }
     }
 
-    fn all(job: &JobSpec) -> impl Iterator<Item = Self> {
-        job.services.iter().map(|text| Self::new(job, text))
+    fn all(job: &JobSpec, client: Option<u32>) -> impl Iterator<Item = Self> {
+        job.services
+            .iter()
+            .map(move |text| Self::new(job, text, client))
     }
 
     /// The address on one node, or the usual one.
     fn address(&self, node: Option<NodeId>) -> SocketAddrV4 {
         let node = node.map(|it| format!("@{it}")).unwrap_or_default();
-        let text = format!("{}/{}:{}{node}", self.project, self.name, self.port);
+        let client = self.client.map(|it| format!("+{it}")).unwrap_or_default();
+        let text = format!("{}/{}:{}{node}{client}", self.project, self.name, self.port);
         let address = FIRST + 1 + number_of(&text) % COUNT;
         SocketAddrV4::new(address.into(), PORT)
     }
@@ -112,7 +119,12 @@ impl ForProcesses {
     }
 
     /// Starts the proxies for the services that a job names, and returns the environment variables with their addresses.
-    pub fn give(&self, job: &JobSpec) -> Result<Vec<(String, String)>, ListenError> {
+    /// `client` is the user of the job's project, if it is isolated.
+    pub fn give(
+        &self,
+        job: &JobSpec,
+        client: Option<u32>,
+    ) -> Result<Vec<(String, SocketAddrV4)>, ListenError> {
         let variable = |named: Named| {
             let address = match self.start(&named) {
                 Err(error) if error.cause.kind() == io::ErrorKind::AddrInUse => {
@@ -126,9 +138,9 @@ impl ForProcesses {
                 }
                 other => other,
             };
-            Ok((named.variable(), address?.to_string()))
+            Ok((named.variable(), address?))
         };
-        Named::all(job).map(variable).collect()
+        Named::all(job, client).map(variable).collect()
     }
 
     /// The port of the proxies, if one that a running task needs cannot listen.
@@ -174,15 +186,12 @@ impl ForProcesses {
 
     /// Starts the proxies for tasks from an earlier daemon, and stops those that no local job names any more.
     pub(crate) async fn keep(self) {
-        let named = |engine: &Engine| {
-            let jobs = engine.hosted().filter_map(|hosted| hosted.spec);
-            let jobs = jobs.filter(|job| !job.services.is_empty());
-            jobs.cloned().collect::<Vec<JobSpec>>()
-        };
+        let isolated = Arc::clone(self.proxies.directory().local().isolated());
         let (mut idle, mut failing) = (BTreeSet::new(), BTreeSet::new());
         loop {
-            if let Ok(jobs) = self.proxies.directory().engine().read(named).await {
-                let named: BTreeSet<Named> = jobs.iter().flat_map(Named::all).collect();
+            let isolated = Arc::clone(&isolated);
+            let read = move |engine: &Engine| in_use(engine, &isolated);
+            if let Ok(named) = self.proxies.directory().engine().read(read).await {
                 let logged = std::mem::take(&mut failing);
                 for service in &named {
                     if let Err(error) = self.start(service) {
@@ -204,6 +213,26 @@ impl ForProcesses {
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// The services that the processes on this node name.
+fn in_use(engine: &Engine, isolated: &IsolatedTasks) -> BTreeSet<Named> {
+    let mut named = BTreeSet::new();
+    for hosted in engine.hosted() {
+        let Some(job) = hosted.spec.filter(|job| !job.services.is_empty()) else {
+            continue;
+        };
+        let user = engine.roster().project_user(&job.project);
+        named.extend(Named::all(job, user));
+        // Tasks from before the project's isolation have the usual addresses.
+        let mut tasks = engine
+            .held()
+            .filter(|it| it.task.job == hosted.job && it.runs);
+        if user.is_some() && tasks.any(|it| isolated.project_user((it.task, it.epoch)).is_none()) {
+            named.extend(Named::all(job, None));
+        }
+    }
+    named
 }
 
 #[cfg(test)]
@@ -242,7 +271,7 @@ mod tests {
                 project,
                 name,
                 port,
-            } = Named::new(&job(&[]), text);
+            } = Named::new(&job(&[]), text, None);
             format!("{project} {name} {port}")
         };
         assert_eq!(named("db"), "shop db 0");

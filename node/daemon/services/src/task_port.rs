@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use starling_exec::TaskNetwork;
+use starling_exec::{TaskNetwork, is_served_by};
 use starling_peer::caller::{Caller, header};
 use starling_wire::{Epoch, JobSpec, TaskId, Transport};
 use tokio::io::AsyncWriteExt as _;
@@ -19,12 +19,18 @@ pub enum PortError {
     /// The task has a dynamic port, but is not running.
     #[error("the task has no dynamic port, because it has not started or has exited")]
     NotAssigned,
+    /// The task is isolated, and its user does not listen at the port.
+    #[error("no process of the task's project listens at {0}")]
+    NotOwned(SocketAddr),
 }
 
 /// How a port of a task is reached from its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Port {
     at: At,
+    /// The port at the container's own address, if `at` is forwarded to it.
+    forwarded: Option<u16>,
+    transport: Transport,
     /// Whether connections start with a PROXY protocol header.
     proxy_protocol: bool,
 }
@@ -62,29 +68,67 @@ impl Port {
             None => At::Node((Ipv4Addr::LOCALHOST, port).into()),
         };
         let proxy_protocol = transport == Transport::Tcp && spec.proxy_protocol.contains(&port);
-        Self { at, proxy_protocol }
+        let has_address = container.is_some_and(|container| !container.runtime.host_network);
+        let forwarded = mapping.filter(|_| has_address).map(|it| it.inside);
+        Self {
+            at,
+            forwarded,
+            transport,
+            proxy_protocol,
+        }
     }
 
-    /// The route to the metrics of `progress`. Its port is one of the node, unless it is mapped to a dynamic port.
+    /// The route to the metrics of `progress`. A published port may also be named by its number on the node.
     pub fn of_metrics(spec: &JobSpec, port: u16) -> Self {
-        let at = match Self::of(spec, port, Transport::Tcp).at {
-            at @ At::Dynamic(..) => at,
-            _ => At::Node((Ipv4Addr::LOCALHOST, port).into()),
-        };
-        let proxy_protocol = false;
-        Self { at, proxy_protocol }
+        let mut mappings = spec
+            .ports()
+            .iter()
+            .filter(|it| it.transport == Transport::Tcp);
+        let published = mappings.find(|it| it.host == port && port != 0);
+        Self {
+            proxy_protocol: false,
+            ..Self::of(spec, published.map_or(port, |it| it.inside), Transport::Tcp)
+        }
     }
 
     /// A port at the task's own address.
     pub const fn inside(port: u16, proxy_protocol: bool) -> Self {
         Self {
             at: At::Inside(port),
+            forwarded: None,
+            transport: Transport::Tcp,
             proxy_protocol,
         }
     }
 
     /// The address at which this node reaches the port.
     pub async fn address(
+        self,
+        network: &TaskNetwork,
+        key: (TaskId, Epoch),
+    ) -> Result<SocketAddr, PortError> {
+        let isolated = network.containers.isolated();
+        if let Some(port) = self
+            .forwarded
+            .filter(|_| isolated.project_user(key).is_some())
+        {
+            // Until the container runs, the node's port may belong to another program.
+            return Self::inside(port, false).resolve(network, key).await;
+        }
+        let at = self.resolve(network, key).await?;
+        if let Some(user) = isolated
+            .process_user(key)
+            .filter(|_| self.transport == Transport::Tcp)
+        {
+            let is_own = tokio::task::spawn_blocking(move || is_served_by(user, at)).await;
+            if !is_own.unwrap_or(false) {
+                return Err(PortError::NotOwned(at));
+            }
+        }
+        Ok(at)
+    }
+
+    async fn resolve(
         self,
         network: &TaskNetwork,
         key: (TaskId, Epoch),
@@ -137,6 +181,21 @@ mod tests {
     use starling_wire::Container;
 
     use super::*;
+
+    #[test]
+    fn the_metrics_of_a_container_are_never_at_a_foreign_port_of_the_node() {
+        let container = Container {
+            ports: vec!["8000:80".parse().unwrap()],
+            ..Container::default()
+        };
+        let spec = JobSpec {
+            container: Some(Box::new(container)),
+            ..JobSpec::default()
+        };
+        let published = At::Node((Ipv4Addr::LOCALHOST, 8000).into());
+        let found = [8000, 80, 9100].map(|port| Port::of_metrics(&spec, port).at);
+        assert_eq!(found, [published, published, At::Inside(9100)]);
+    }
 
     #[test]
     fn a_port_is_found_where_it_is_published_or_at_the_container() {

@@ -11,12 +11,13 @@ use starling_api::NodeRef;
 use starling_api::text::report;
 use starling_cli::CliError;
 use starling_driver::conditions::Conditions;
+use starling_driver::isolation::IsolationLabel;
 use starling_driver::pressure::SharedPressure;
 use starling_driver::sensors::Sensors;
 use starling_driver::task_rules::{TaskRules, TaskSettings};
 use starling_engine::RecoveredTask;
 use starling_exec::sense::Sensor;
-use starling_exec::{ExecEvents, Executors};
+use starling_exec::{ExecEvents, Executors, IsolationSupport};
 use starling_http::{HttpConfig, Listeners};
 use starling_ingress::IngressListeners;
 use starling_local::clock::Clock;
@@ -47,6 +48,7 @@ pub(super) struct Machine {
     pub(super) felt: Arc<SharedPressure>,
     pub(super) clock: Clock,
     pub(super) rules: TaskRules,
+    pub(super) isolation: IsolationLabel,
 }
 
 /// The network, and its incoming events and calls.
@@ -73,6 +75,7 @@ impl Machine {
         };
         let rules = TaskRules::new(&settings, data.path(), data.isolates())
             .map_err(|error| CliError::Other(error.to_string()))?;
+        let support = tokio::spawn(IsolationSupport::probe());
         let devices = resources::find(args)?;
         let mut listeners = Listeners::open(&http).await.map_err(failed)?;
         share_with_group(listeners.socket());
@@ -92,6 +95,7 @@ impl Machine {
         let id = Ed25519::from_seed(&admission.key).node().to_string();
         let opened = executors::open(args, data, id.clone()).await;
         let (executor, held, exec_events) = opened.map_err(failed)?;
+        executor.maintain_isolation(listeners.tcp_addr());
         let mut sensor = Sensor::new(data.path(), executor.runner_pid());
         sensor.follow(executor.task_pids());
         let root = resources::system_root();
@@ -130,6 +134,8 @@ impl Machine {
         let clock = Clock::start(data.path());
         let sensors = Sensors::start(sensor, Conditions::new(&root), Arc::clone(&felt), clock);
         sensors.update_labels(&mut fixed.labels);
+        let mut isolation = IsolationLabel::new(support.await.map_err(failed)?);
+        isolation.update(&executor, &mut fixed.labels);
         let mut names = starling_trust::users::advertised_hosts(&args.advertise);
         names.extend([fixed.name.clone(), format!("{}.local", fixed.name)]);
         listeners
@@ -152,6 +158,7 @@ impl Machine {
             felt,
             clock,
             rules,
+            isolation,
         })
     }
 }

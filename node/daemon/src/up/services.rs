@@ -79,6 +79,7 @@ pub(super) async fn run(
         felt,
         clock,
         rules,
+        isolation,
         ..
     } = machine;
     running.extend(executor.running_containers());
@@ -103,7 +104,11 @@ pub(super) async fn run(
         args.host_names,
     );
     directory.impair_by(Arc::new(faults.clone()));
-    let audit = Audit::open(&data.path().join("audit"), me.clone())?;
+    let audit = Audit::open(
+        &data.path().join("audit"),
+        me.clone(),
+        handle.trust().clone(),
+    )?;
     let secrets = starling_secrets::Parts {
         me: engine.gossip().me(),
         key: SealingKey::from_seed(&admission.key),
@@ -183,7 +188,8 @@ pub(super) async fn run(
         api,
     );
     let driver = Driver::new(Parts {
-        roster: handle.roster_sender(&engine),
+        trust: handle.publish_trust(&engine),
+        notes: handle.shared_notes(),
         clock,
         engine,
         first,
@@ -192,6 +198,7 @@ pub(super) async fn run(
         executor: executor.clone(),
         services: for_processes,
         rules,
+        isolation,
         exec_events,
         stage,
         stage_events,

@@ -33,6 +33,7 @@ mod gangs;
 mod garbage;
 mod healing;
 mod ingress;
+mod isolation;
 mod items;
 mod joining;
 mod leases;

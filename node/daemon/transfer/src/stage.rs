@@ -34,6 +34,8 @@ const MAX_NOTE: usize = 64 << 10;
 const FETCHED_DIR: &str = "brought";
 /// The environment variable with the task's directory.
 const VARIABLE: &str = "STARLING_DIR";
+/// The environment variable with the directory of its secret files.
+const SECRETS_VARIABLE: &str = "STARLING_SECRETS";
 /// Capacity of the event queue to the driver.
 const EVENTS: usize = 1024;
 /// Maximum number of staging attempts if cached content turns out to be corrupt.
@@ -187,6 +189,9 @@ impl Stage {
         let mut states = self.shared.states();
         keys.iter()
             .for_each(|key| self.shared.secrets.unstage(*key));
+        let is_prepared = |key: &Key| !matches!(states.get(key), Some(StageState::Preparing(..)));
+        let ended: Vec<Key> = keys.iter().copied().filter(is_prepared).collect();
+        self.shared.executor.release_isolation(&ended);
         keys.retain(|key| match states.get(key) {
             None => true,
             Some(StageState::Preparing(..)) => false,
@@ -283,8 +288,13 @@ impl Shared {
             false => Ok(Vec::new()),
         };
         if prepared.is_ok() && !spec.secrets.is_empty() {
-            let staged = until_stopped(&stop, self.secrets.stage(&mut launch, spec)).await;
+            let staged = until_stopped(&stop, self.stage_secrets(&mut launch, spec)).await;
             prepared = staged.and(prepared);
+        }
+        if prepared.is_ok() {
+            let isolated = self.executor.isolate(&mut launch).await;
+            let isolated = isolated.map_err(|error| format!("cannot isolate the task: {error}"));
+            prepared = isolated.and(prepared);
         }
         let outcome = {
             let mut states = self.states();
@@ -309,6 +319,18 @@ impl Shared {
         if let Some(outcome) = outcome {
             self.report_end(key, outcome).await;
         }
+    }
+
+    async fn stage_secrets(&self, launch: &mut Launch, spec: &JobSpec) -> Result<(), String> {
+        self.secrets.stage(launch, spec).await?;
+        // Only with files has the daemon set the variable. Otherwise its value would come from the job.
+        let has_files = spec.secrets.iter().any(|it| it.variable.is_empty());
+        if let Some(project) = launch.isolation.project.as_mut().filter(|_| has_files) {
+            project
+                .paths
+                .extend(launch.env.get(SECRETS_VARIABLE).map(PathBuf::from));
+        }
+        Ok(())
     }
 
     async fn report_end(&self, (task, epoch): Key, outcome: Outcome) {
@@ -371,6 +393,9 @@ impl Shared {
         } else {
             let directory = path_to_string(&path.join(TASK_DIR))?;
             launch.env.insert(VARIABLE.to_owned(), directory.clone());
+            if let Some(project) = &mut launch.isolation.project {
+                project.paths.push(path.join(TASK_DIR));
+            }
             launch.dir = Some(directory);
         }
         Ok(patterns)

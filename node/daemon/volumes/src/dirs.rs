@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use starling_content::unpack;
 use starling_engine::VolumeContent;
-use starling_exec::{Launch, PASSABLE, VOLUME_ROOT, user_ids};
+use starling_exec::{Launch, PASSABLE, PROJECT_USERS, VOLUME_ROOT, user_ids};
 use starling_wire::Time;
 
 /// The prefix of the environment variables that contain their paths.
@@ -217,6 +217,14 @@ impl VolumeDirs {
         let owner = owner.filter(|_| rustix::process::geteuid().is_root());
         for name in names {
             let directory = self.path(name);
+            let mut owner = self.new_owner(name, owner)?;
+            if let Some(project) = &mut launch.isolation.project {
+                // The executor changes the owner of all files, which takes too long for the caller's thread.
+                owner = None;
+                let _ = fs::remove_file(self.foreign(name));
+                project.volumes.push(directory.clone());
+                project.paths.push(directory.clone());
+            }
             let made = owner.map_or(Ok(()), |owner| self.reassign_owner(name, owner));
             let made = made.and_then(|()| self.make(&directory, owner));
             made.map_err(|error| format!("volume {name}: {}: {error}", directory.display()))?;
@@ -226,6 +234,25 @@ impl VolumeDirs {
             launch.env.insert(variable(name), text.to_owned());
         }
         Ok(())
+    }
+
+    /// The owner that a volume gets for a task of this user. That of an isolated project keeps its owner, unless its
+    /// data has just come from another node or from an archive.
+    fn new_owner(
+        &self,
+        name: &str,
+        user: Option<(u32, u32)>,
+    ) -> Result<Option<(u32, u32)>, String> {
+        let present = fs::metadata(self.path(name)).map(|meta| meta.uid()).ok();
+        let project =
+            present.filter(|uid| PROJECT_USERS.contains(uid) && !self.foreign(name).exists());
+        match (project, user) {
+            (Some(_), Some((0, _))) => Ok(None),
+            (Some(project), Some((uid, _))) if uid != project => Err(format!(
+                "volume {name} belongs to another project, which is isolated; export it, and import it under another name"
+            )),
+            _ => Ok(user),
+        }
     }
 
     fn make(&self, directory: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {

@@ -30,6 +30,8 @@ pub(super) struct RuntimeClient {
     pub(super) maps_users: bool,
     /// The runtime's data directory for images and containers.
     root: Option<PathBuf>,
+    /// Whether the runtime has the daemon's network and control group namespaces.
+    is_beside: bool,
 }
 
 /// The resource limits that the runtime's kernel supports.
@@ -75,6 +77,7 @@ impl RuntimeClient {
                     maps_users: (info.security_options.iter().flatten())
                         .any(|option| option.contains("rootless") || option.contains("userns")),
                     root: info.docker_root_dir.map(PathBuf::from),
+                    is_beside: super::isolated::is_beside(path).await,
                     facts,
                 })
             }
@@ -91,6 +94,7 @@ impl RuntimeClient {
             stops_containers: self.stops_containers,
             maps_users: self.maps_users,
             root: self.root.clone(),
+            is_beside: self.is_beside,
         })
     }
 
@@ -110,6 +114,13 @@ impl RuntimeClient {
     pub(super) fn has_lazy_bridges(&self) -> bool {
         let is_local = || self.root.as_deref().is_some_and(Path::exists);
         self.facts.engine == PODMAN && !self.maps_users && is_local()
+    }
+
+    /// Whether the daemon's firewall and control groups apply to its containers. Podman does not report the name of a
+    /// network's bridge.
+    pub(super) fn can_isolate(&self) -> bool {
+        let has_limits = self.can.cgroups.is_some() && self.can.limit_memory && self.can.limit_pids;
+        has_limits && self.is_beside && self.facts.engine != PODMAN
     }
 
     /// Whether the runtime responds to a ping.

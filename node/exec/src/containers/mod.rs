@@ -19,11 +19,12 @@ mod health;
 mod image;
 mod image_cache;
 mod inside;
+pub(crate) mod isolated;
 mod labels;
 pub(crate) mod leases;
 #[cfg(test)]
 mod mock;
-mod mounts;
+pub(crate) mod mounts;
 mod networks;
 mod notes;
 mod output;
@@ -61,6 +62,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch as watching};
 use tokio::time::timeout;
 
 use crate::RuntimeError;
+use crate::projects::IsolatedTasks;
 use anonymous::Slots;
 use client::RuntimeClient;
 use image::Fetches;
@@ -129,6 +131,7 @@ struct Shared {
     boot: String,
     notes: Notes,
     leases: leases::Leases,
+    isolated: Arc<IsolatedTasks>,
     /// The socket of the runtime that last responded.
     last_socket: Mutex<Option<PathBuf>>,
     client: watching::Sender<Option<Arc<RuntimeClient>>>,
@@ -196,6 +199,7 @@ impl Containers {
         let shared = Arc::new(Shared {
             notes: Notes::open(&logs.dir)?,
             leases: leases::Leases::new(logs),
+            isolated: Arc::new(IsolatedTasks::open(&logs.dir)),
             last_socket: Mutex::default(),
             node: config.node,
             sockets: config.sockets,

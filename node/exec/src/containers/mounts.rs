@@ -16,8 +16,8 @@ use tokio::task::spawn_blocking;
 
 use super::client::{RuntimeClient, StartError};
 
-/// Maximum depth of the directories whose group is changed.
-const MAX_DEPTH: usize = 256;
+/// Maximum depth of the directories whose owner or group is changed.
+pub(crate) const MAX_DEPTH: usize = 256;
 /// The permission bit that makes new entries inherit a directory's group.
 const SETGID: u32 = 0o2000;
 
@@ -98,7 +98,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 /// Opens an entry of any type without following a link or reading it.
-pub(super) fn open(
+pub(crate) fn open(
     dir: impl rustix::fd::AsFd,
     name: impl rustix::path::Arg,
 ) -> Result<File, Errno> {
@@ -107,7 +107,7 @@ pub(super) fn open(
 }
 
 /// A path that names exactly the opened entry.
-pub(super) fn path_of(entry: &File) -> PathBuf {
+pub(crate) fn path_of(entry: &File) -> PathBuf {
     format!("/proc/self/fd/{}", entry.as_raw_fd()).into()
 }
 

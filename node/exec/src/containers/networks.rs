@@ -12,7 +12,7 @@ use bollard::models::{
 };
 use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptions};
 use starling_wire::Runtime;
-use starling_wire::runtime::{Alias, NetworkOptions, subnet};
+use starling_wire::runtime::{Alias, NetworkOptions, is_host, subnet};
 
 use super::client::{RuntimeClient, StartError, describe_error, is_missing, is_response};
 use super::resolvers::SharedNetwork;
@@ -20,6 +20,8 @@ use super::{Shared, labels, lock};
 
 /// The runtime's default network.
 const BRIDGE: &str = "bridge";
+/// The driver option that names a network's interface.
+const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
 /// Name suffix of internal networks, which have no external access. Jobs cannot use such a name.
 const INTERNAL: &str = "-internal-";
 /// The label that holds a network's [`NetworkOptions`] as JSON. Runtimes add their defaults to the options that they report.
@@ -198,6 +200,25 @@ pub(super) async fn ensure(
     let made = inspect(client, &name).await;
     made.map(convert)
         .map_err(|error| StartError::of("", &error))
+}
+
+/// The interface of a network in Docker.
+pub(super) async fn bridge(
+    shared: &Shared,
+    client: &RuntimeClient,
+    network: &str,
+) -> Result<String, StartError> {
+    let found = inspect(client, &full_name(network, &shared.node)).await;
+    let found = found.map_err(|error| StartError::of("", &error))?;
+    let named = found.options.and_then(|mut it| it.remove(BRIDGE_NAME));
+    let name = named.or_else(|| Some(format!("br-{}", found.id?.get(..12)?)));
+    // The name becomes part of firewall rules.
+    name.filter(|name| is_host(name)).ok_or_else(|| {
+        StartError::Refused(format!(
+            "the bridge of network {} has an unsupported name; omit the option `{BRIDGE_NAME}`",
+            shown(network)
+        ))
+    })
 }
 
 /// The name of a network as its job has it.

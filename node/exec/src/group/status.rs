@@ -79,6 +79,13 @@ impl ProcessGroups {
         if let Some(Ok((uid, _))) = launch.user.as_deref().map(user_ids) {
             let _ = fchown(&file, Some(uid), None);
         }
+        if let Some(project) = &mut launch.isolation.project {
+            let exe = self.command.first().map(PathBuf::from);
+            project
+                .paths
+                .extend(exe.filter(|exe| !exe.starts_with("/proc")));
+            project.paths.push(status.clone());
+        }
         let plan = Plan {
             steps: std::mem::take(&mut launch.steps),
             command: std::mem::replace(&mut launch.command, self.command.clone()),

@@ -8,6 +8,7 @@
 //! hierarchy if possible, so that it also yields to containers and to the machine's other services.
 
 mod hierarchy;
+mod projects;
 mod systemd;
 mod v1;
 mod v2;
@@ -23,6 +24,9 @@ use rustix::process::{Pid, Signal, kill_process};
 pub use hierarchy::GROUP_PREFIX;
 use hierarchy::Hierarchy;
 pub use hierarchy::{Hierarchies, lacks_memory_cgroup};
+pub use projects::{
+    MissingController, check_project_limits, limit_project_of, limit_slice, remove_slice,
+};
 pub use systemd::has_systemd;
 pub(crate) use systemd::{in_scope, is_replaceable};
 
@@ -244,6 +248,7 @@ impl Limiter {
     /// Removes the parent groups of this runner's task groups.
     pub(crate) fn remove(self) {
         self.bases().for_each(|base| {
+            projects::remove_below(base);
             let _ = fs::remove_dir(base);
         });
     }
@@ -415,6 +420,14 @@ impl TaskGroup {
             }
         }
         result
+    }
+
+    /// Whether the task has a group below each controller of `limiter` that enforces a project's limits.
+    pub(crate) fn is_below(&self, limiter: &Limiter) -> bool {
+        let has = |it: &Controller| self.dirs.contains(&it.base().join(&self.name));
+        [&limiter.memory, &limiter.pids]
+            .into_iter()
+            .all(|it| it.as_ref().is_ok_and(has))
     }
 
     /// Whether no limit could be set at all.

@@ -103,6 +103,16 @@ fn enable_controllers(dir: &Path, controllers: &[&'static str]) -> io::Result<()
     Ok(())
 }
 
+/// Makes all controllers of `dir` available to its children.
+pub(super) fn enable_all(dir: &Path) -> io::Result<()> {
+    enable_controllers(dir, &listed(&dir.join("cgroup.controllers")))
+}
+
+/// Whether a group has this controller.
+pub(super) fn offers(dir: &Path, controller: &str) -> bool {
+    listed(&dir.join("cgroup.controllers")).contains(&controller)
+}
+
 /// Moves the processes of `dir` to its leaf, if all of them run this executable. The root group, which has no
 /// `cgroup.type`, may contain both processes and groups.
 fn move_to_leaf(dir: &Path) -> io::Result<()> {
@@ -147,10 +157,17 @@ pub(super) fn weigh_cpu(dir: &Path, millis: u32) -> io::Result<()> {
 
 /// Limits the group to `bytes` of memory without swap, and has it killed as a whole.
 pub(super) fn limit_memory(dir: &Path, bytes: u64) -> io::Result<()> {
-    fs::write(dir.join("memory.max"), bytes.to_string())?;
-    // Both are refinements that a kernel may lack.
-    let _ = fs::write(dir.join("memory.swap.max"), "0");
+    limit_shared_memory(dir, bytes)?;
+    // A refinement that a kernel may lack.
     let _ = fs::write(dir.join("memory.oom.group"), "1");
+    Ok(())
+}
+
+/// Limits a group of several tasks to `bytes` of memory without swap.
+pub(super) fn limit_shared_memory(dir: &Path, bytes: u64) -> io::Result<()> {
+    fs::write(dir.join("memory.max"), bytes.to_string())?;
+    // The kernel may not count swap.
+    let _ = fs::write(dir.join("memory.swap.max"), "0");
     Ok(())
 }
 

@@ -43,6 +43,7 @@ pub(super) struct Link {
     pub(super) pid: u32,
     pub(super) can_resize: bool,
     pub(super) has_contexts: bool,
+    pub(super) can_isolate: bool,
 }
 
 /// Connects to the directory's runner, starting one if none responds.
@@ -90,7 +91,7 @@ pub(super) async fn open(config: &ExecConfig) -> Result<Link, ExecError> {
 /// a daemon is connected.
 pub(super) async fn open_current(config: &ExecConfig) -> Result<Link, ExecError> {
     let link = open(config).await?;
-    let is_idle = !link.has_contexts && link.allocations.is_empty();
+    let is_idle = !link.can_isolate && link.allocations.is_empty();
     if !is_idle || !cgroup::is_replaceable(&runner::tag(&config.dir), &config.exe, link.pid) {
         if !link.has_contexts {
             tracing::warn!(
@@ -131,6 +132,7 @@ async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, Exec
     let mut allocations = Vec::new();
     let mut early = Vec::new();
     let (mut ready, mut can_resize, mut has_contexts) = (None, false, false);
+    let mut can_isolate = false;
     while ready.is_none() {
         if socket.read_buf(reader.buffer()).await.map_err(broken)? == 0 {
             return Err(ExecError::Protocol(
@@ -146,6 +148,7 @@ async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, Exec
                     Event::Ready(pid) => ready = Some(pid),
                     Event::CanResize => can_resize = true,
                     Event::HasContexts => has_contexts = true,
+                    Event::CanIsolate => can_isolate = true,
                     other => early.push(other),
                 }
             }
@@ -160,6 +163,7 @@ async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, Exec
         pid,
         can_resize,
         has_contexts,
+        can_isolate,
     })
 }
 

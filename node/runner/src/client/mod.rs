@@ -93,6 +93,7 @@ impl ExecConfig {
             clean_environment: self.clean_environment,
             knows_resizing: true,
             knows_contexts: true,
+            knows_isolation: true,
         }
     }
 }
@@ -171,6 +172,12 @@ impl Processes {
     /// Whether the runner can resize tasks. One that an earlier version started cannot.
     pub fn can_resize(&self) -> bool {
         self.handle.shared.state().can_resize
+    }
+
+    /// Whether the runner can isolate projects. One that an earlier version started cannot.
+    #[doc(hidden)]
+    pub fn can_isolate(&self) -> bool {
+        self.handle.shared.state().can_isolate
     }
 
     /// Changes the weight and the limits of a task that is running or starting.
@@ -291,6 +298,7 @@ impl Shared {
         state.socket = Some(Arc::clone(&link.socket));
         state.can_resize = link.can_resize;
         state.has_contexts = link.has_contexts;
+        state.can_isolate = link.can_isolate;
         self.pid.set(link.pid);
         state.send(requests, &self.wake);
         state.send_shutdown(&self.wake);
@@ -314,6 +322,7 @@ struct State {
     leaving: Option<Duration>,
     can_resize: bool,
     has_contexts: bool,
+    can_isolate: bool,
     /// The unanswered requests, at most one for each task.
     context_requests: BTreeMap<Key, watch::Sender<Option<TaskContext>>>,
 }

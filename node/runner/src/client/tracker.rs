@@ -161,6 +161,7 @@ impl TaskTracker {
             | Event::Ready(_)
             | Event::CanResize
             | Event::HasContexts
+            | Event::CanIsolate
             | Event::Context(..) => None,
         }
     }

@@ -165,7 +165,7 @@ pub fn clear_groups(dir: &Path) {
 }
 
 /// A name that distinguishes this directory's control groups from those of other runners on the machine.
-pub(crate) fn tag(dir: &Path) -> String {
+pub fn tag(dir: &Path) -> String {
     // The directory may not exist yet.
     let to_be = || Some(dir.parent()?.canonicalize().ok()?.join(dir.file_name()?));
     let whole = dir.canonicalize().ok().or_else(to_be);

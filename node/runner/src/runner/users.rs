@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
 
 use crate::error::UserError;
+use crate::project::PROJECT_USERS;
 
 /// The files of users and of groups.
 const DATABASE: [&str; 2] = ["/etc/passwd", "/etc/group"];
@@ -52,6 +53,19 @@ impl UserCache {
     }
 
     fn find_with(&mut self, wanted: &str, files: [&Path; 2]) -> Result<User, UserError> {
+        if let Some(uid) = wanted
+            .parse()
+            .ok()
+            .filter(|uid| PROJECT_USERS.contains(uid))
+        {
+            return Ok(User {
+                name: uid.to_string(),
+                uid,
+                gid: uid,
+                groups: Vec::new(),
+                home: "/tmp".to_owned(),
+            });
+        }
         let versions = files.map(|file| {
             let meta = fs::metadata(file).ok()?;
             Some((meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec()))
@@ -75,7 +89,7 @@ pub(super) fn find(wanted: &str) -> Result<User, UserError> {
     UserCache::default().find(wanted)
 }
 
-/// The user ID and primary group ID of a local user.
+/// The user ID and primary group ID of a local user, or of an isolated project.
 pub fn user_ids(wanted: &str) -> Result<(u32, u32), UserError> {
     find(wanted).map(|user| (user.uid, user.gid))
 }

@@ -10,6 +10,7 @@ mod groups;
 mod health_checks;
 mod image_transfer;
 mod images;
+mod isolation;
 mod kube;
 mod large_image;
 mod manifest;

@@ -17,8 +17,8 @@ use crate::containers::image::Image;
 use crate::containers::notes::Note;
 use crate::containers::output::Output;
 use crate::containers::{
-    MAX_CONCURRENT_STARTS, Shared, Sockets, anonymous, create, exits, image, labels, networks,
-    remove, resolvers, sandbox, secrets, subpaths,
+    MAX_CONCURRENT_STARTS, Shared, Sockets, anonymous, create, exits, image, isolated, labels,
+    networks, remove, resolvers, sandbox, secrets, subpaths,
 };
 
 /// How long a start waits for a runtime that has not responded since the daemon started. It may be starting too.
@@ -74,6 +74,7 @@ impl Worker {
                 Ok(Err(error)) => Err(error),
             };
             let Err(error) = made else {
+                shared.isolated.open_ports(self.key).await;
                 return Ok(until.is_none());
             };
             shared.recheck.notify_one();
@@ -124,6 +125,9 @@ impl Worker {
         let container = &resolvers::ensure(&shared, client, container).await?;
         let launch = &*secrets::resolve(launch).map_err(StartError::Refused)?;
         let (mut body, unsupported) = create::body(launch, container, shared.origin(), client.can);
+        if let Some(parent) = isolated::confine(&shared, client, launch, container).await? {
+            body.host_config.get_or_insert_default().cgroup_parent = Some(parent);
+        }
         if !self.role.is_leader() && !container.runtime.host_network {
             sandbox::join(client, &mut body, &labels::name(self.key, &shared.node));
         }

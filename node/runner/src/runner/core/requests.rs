@@ -90,6 +90,9 @@ impl Runner {
         if self.settings.knows_contexts {
             daemon.push(Event::HasContexts);
         }
+        if self.settings.knows_isolation {
+            daemon.push(Event::CanIsolate);
+        }
         daemon.push(Event::Ready(std::process::id()));
     }
 

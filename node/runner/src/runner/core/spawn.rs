@@ -22,13 +22,13 @@ use super::tokens;
 use crate::context::{TaskContext, UserIds};
 use crate::enter::Plan;
 use crate::launch::Launch;
-use crate::procfs;
 use crate::runner::marks;
 use crate::runner::program::{is_transient, reason, resolve};
 use crate::runner::streams::Stream;
 use crate::runner::users::{self, User, UserCache};
 use crate::runner::work::Workspace;
 use crate::vms::VARIABLE;
+use crate::{paths, procfs};
 
 /// Where programs are looked for when neither the task nor the runner has a `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -152,6 +152,9 @@ impl Spawner {
         work: &mut Workspace,
     ) -> Result<Child, Failure> {
         let user = self.user(launch)?;
+        let has_project = launch.isolation.project.is_some();
+        // The daemon's variables may be confidential.
+        let inherits = self.inherits && !has_project;
         let dir = work
             .enter(launch, user.as_ref())
             .map_err(Failure::Permanent)?;
@@ -178,7 +181,8 @@ impl Spawner {
             // the user may be unable to enter.
             let special = |user: &User| user.has_groups() || launch.dir.is_some();
             let is_special = user.as_ref().is_some_and(special) || launch.machine.is_some();
-            let is_isolated = launch.isolation.is_best_effort || launch.isolation.has_devices();
+            let is_isolated =
+                launch.isolation.is_best_effort || launch.isolation.has_devices() || has_project;
             is_special || is_isolated || step.is_leashed || !step.cgroup_files.is_empty()
         });
         let (mut command, status_pipe) = match step {
@@ -198,9 +202,12 @@ impl Spawner {
             }
         }
         command.current_dir(&dir).process_group(0);
-        let mut context = self.base_context(user.as_ref());
+        let mut context = self.base_context(user.as_ref(), inherits);
+        if has_project {
+            context.set("HOME", std::path::absolute(&dir).map_err(failed)?);
+        }
         // These come from the node, so the `enter` step and QEMU get them too.
-        self.environment(&mut command, &context);
+        self.environment(&mut command, &context, inherits);
         command.env(marks::VARIABLE, mark);
         for (name, value) in &launch.env {
             context.set(name, value);
@@ -250,22 +257,22 @@ impl Spawner {
             progress,
             context: SpawnContext {
                 own: context,
-                inherits: self.inherits,
+                inherits,
             },
         })
     }
 
     /// The part of a task's context that its job does not specify. `user` is given if the task runs as another user.
-    fn base_context(&self, user: Option<&User>) -> TaskContext {
+    fn base_context(&self, user: Option<&User>, inherits: bool) -> TaskContext {
         let mut context = TaskContext {
             user: user.map(ids),
             ..TaskContext::default()
         };
-        if !self.inherits {
+        if !inherits {
             context.set("PATH", &self.path);
             context.set("LANG", &self.lang);
         }
-        let me = self.me.as_ref().filter(|_| !self.inherits);
+        let me = self.me.as_ref().filter(|_| !inherits);
         if let Some(user) = user.or(me) {
             context.set("HOME", &user.home);
             context.set("USER", &user.name);
@@ -275,8 +282,8 @@ impl Spawner {
     }
 
     /// Limits a command's environment to the inherited variables and those of `base`.
-    fn environment(&self, command: &mut Command, base: &TaskContext) {
-        if self.inherits {
+    fn environment(&self, command: &mut Command, base: &TaskContext, inherits: bool) {
+        if inherits {
             for key in &self.hidden {
                 command.env_remove(key);
             }
@@ -379,7 +386,24 @@ fn enter_command(
         let reason = "this node's daemon cannot run tasks as other users, as virtual machines, with devices or as best-effort";
         return Err(Failure::Permanent(reason.to_owned()));
     }
+    let project = launch.isolation.project.as_deref();
+    let mut own_paths = project.map(|it| it.paths.clone()).unwrap_or_default();
+    if project.is_some() {
+        // A token file is replaced during the run, so it needs its directory. Each of these files has mode 0600.
+        let dirs = [
+            launch
+                .dir
+                .is_none()
+                .then(|| paths::work(launch.task, launch.epoch)),
+            launch.fence.then(|| paths::TOKENS.into()),
+            launch.progress.then(|| paths::PROGRESS.into()),
+        ];
+        own_paths.extend(dirs.into_iter().flatten().flat_map(std::path::absolute));
+    }
     let plan = Plan {
+        is_isolated: project.is_some(),
+        hidden: project.map(|it| it.hidden.clone()).unwrap_or_default(),
+        own_paths,
         cgroup_files: step.cgroup_files,
         is_best_effort: launch.isolation.is_best_effort,
         devices: launch.isolation.devices.clone(),

@@ -55,7 +55,13 @@ impl Runner {
     }
 
     fn start(&mut self, now: Instant, key: Key, launch: &Launch, tries: u32) {
-        let group = self.limit(key, launch, tries);
+        let group = match self.limit(key, launch, tries) {
+            Ok(group) => group,
+            Err(why) => {
+                let reason = format!("cannot limit the isolated project: {why}");
+                return self.retry(now, key, Failure::Permanent(reason), tries);
+            }
+        };
         if launch.lease.is_some() {
             self.watch_lease(now, key);
         }
@@ -170,8 +176,14 @@ impl Runner {
         self.end(key, Outcome::NotStarted(clip(&reason)));
     }
 
-    /// Creates the control groups of a task that needs them from its start, as far as the host supports them.
-    fn limit(&mut self, key: Key, launch: &Launch, tries: u32) -> Option<TaskGroup> {
+    /// Creates the control groups of a task that needs them from its start, as far as the host supports them. Only
+    /// a task of an isolated project fails without them.
+    fn limit(
+        &mut self,
+        key: Key,
+        launch: &Launch,
+        tries: u32,
+    ) -> Result<Option<TaskGroup>, String> {
         let is_best_effort = launch.isolation.is_best_effort;
         let limits = Limits {
             cpu: launch.cpu_limit,
@@ -180,18 +192,35 @@ impl Runner {
             pids: launch.pids_limit,
             accounts_memory: launch.isolation.is_resizable,
         };
+        if let Some(project) = &launch.isolation.project {
+            let limiter = self
+                .limiter(is_best_effort)
+                .of_project(project.user, project.limits)?;
+            let limits = Limits {
+                pids: limits.pids.or(Some(project.limits.pids)),
+                accounts_memory: true,
+                ..limits
+            };
+            let (group, warnings) = limiter.group(&group_name(key, tries), limits);
+            self.warn_of_limits(warnings);
+            if !group.is_below(&limiter) {
+                self.janitor.remove_group(group);
+                return Err("cannot create the task's control group; see the node's log".to_owned());
+            }
+            return Ok(Some(group));
+        }
         if limits.is_empty() && !is_best_effort && !launch.isolation.is_resizable {
             if limits.weight.is_some_and(|millis| millis != DEFAULT_CPU) {
                 // In version 2, the task's processes could later prevent the runner's group from being split.
                 self.limiter(false);
             }
-            return None;
+            return Ok(None);
         }
         if self.settings.enter.is_empty() {
             self.warn("tasks run without their requested limits: this daemon cannot set limits");
-            return None;
+            return Ok(None);
         }
-        self.create_group(key, tries, limits, is_best_effort)
+        Ok(self.create_group(key, tries, limits, is_best_effort))
     }
 
     fn limiter(&mut self, is_best_effort: bool) -> &Limiter {
@@ -211,12 +240,20 @@ impl Runner {
         limits: Limits,
         is_best_effort: bool,
     ) -> Option<TaskGroup> {
-        // The group of an earlier attempt may not be removed yet.
-        let name = format!("{}-{}-{tries}", key.0, key.1);
+        let name = group_name(key, tries);
         let (group, warnings) = self.limiter(is_best_effort).group(&name, limits);
+        self.warn_of_limits(warnings);
+        (!group.is_empty()).then_some(group)
+    }
+
+    fn warn_of_limits(&mut self, warnings: Vec<String>) {
         for text in warnings {
             self.warn(&format!("tasks run without their requested limits: {text}"));
         }
-        (!group.is_empty()).then_some(group)
     }
+}
+
+/// The name of a task's control group. The group of an earlier attempt may not be removed yet.
+fn group_name((task, epoch): Key, tries: u32) -> String {
+    format!("{task}-{epoch}-{tries}")
 }

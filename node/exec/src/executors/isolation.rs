@@ -1,0 +1,74 @@
+//! Prepares the tasks of isolated projects.
+
+use std::net::SocketAddr;
+
+use starling_runner::launch::Launch;
+use starling_runner::runner::Key;
+
+use super::Executors;
+use crate::containers::isolated;
+use crate::projects::IsolationError;
+
+/// The device that a virtual machine's user needs.
+const KVM: &str = "/dev/kvm";
+
+#[doc(hidden)]
+impl Executors {
+    /// Keeps the firewall and the limits of isolated tasks in force. They may reach the API at this address.
+    pub fn maintain_isolation(&self, api: Option<SocketAddr>) {
+        self.containers
+            .isolated()
+            .maintain(api, self.processes.task_pids());
+    }
+
+    /// Whether the runner can isolate processes. One that an earlier version started cannot.
+    pub fn can_isolate_processes(&self) -> bool {
+        self.processes.can_isolate()
+    }
+
+    /// Prepares a launch if its project is isolated. Without that, its start fails. Whatever the result, the task must
+    /// later be passed to [`Self::release_isolation`].
+    pub async fn isolate(&self, launch: &mut Launch) -> Result<(), IsolationError> {
+        let Some(project) = launch.isolation.project.as_deref().cloned() else {
+            return Ok(());
+        };
+        if launch.container.is_some() {
+            isolated::restrict(launch, project.user);
+        } else if !self.can_isolate_processes() {
+            return Err(IsolationError::OldRunner);
+        }
+        if launch.machine.is_some() {
+            launch.isolation.devices.push(KVM.into());
+        }
+        let assigned = self.ports.assign(launch);
+        assigned.map_err(|error| IsolationError::Port(error.to_string()))?;
+        let admitted = self.containers.isolated().admit(launch, project).await;
+        admitted.inspect_err(|_| self.ports.release((launch.task, launch.epoch)))
+    }
+
+    /// Removes the rules of tasks that have exited or never started.
+    pub fn release_isolation(&self, tasks: &[Key]) {
+        for key in self
+            .containers
+            .isolated()
+            .release(|key| tasks.contains(key))
+        {
+            self.ports.release(key);
+        }
+    }
+
+    /// Refuses a launch of an isolated project that has not been prepared.
+    pub(super) fn check_isolation(&self, launch: &Launch) -> Result<(), IsolationError> {
+        let Some(project) = &launch.isolation.project else {
+            return Ok(());
+        };
+        match self
+            .containers
+            .isolated()
+            .project_user((launch.task, launch.epoch))
+        {
+            Some(user) if user == project.user => Ok(()),
+            _ => Err(IsolationError::Unprepared),
+        }
+    }
+}

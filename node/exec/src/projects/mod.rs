@@ -1,0 +1,477 @@
+//! The tasks of isolated projects on this node, and the firewall and limits that follow from them. Each task has a file
+//! from before its start until its exit is acknowledged, so that a later daemon derives the same rules.
+
+mod ownership;
+mod programs;
+mod rules;
+mod slice;
+mod support;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+use starling_runner::cgroup::{self, MissingController};
+use starling_runner::launch::Launch;
+use starling_runner::listening::{self, FIRST_EPHEMERAL_PORT};
+use starling_runner::paths;
+use starling_runner::project::{Project, ProjectLimits};
+use starling_runner::runner::Key;
+use starling_runner::task_pids::TaskPids;
+use starling_wire::{Port, Transport};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use rules::Access;
+pub(crate) use slice::Slice;
+pub use support::IsolationSupport;
+
+/// The directory of the files, inside the executors' directory.
+const DIR: &str = "isolated";
+/// The file in it that exists while the table may exist.
+const TABLE_MARK: &str = "table";
+/// Interval between checks of the table, while there are isolated tasks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum number of UDP sockets of a project that get rules.
+const MAX_UDP_SOCKETS: usize = 256;
+
+/// The reason why a task cannot be isolated.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs)]
+pub enum IsolationError {
+    #[error("the daemon does not run as root")]
+    NotRoot,
+    #[error("`{0}` is not installed; install it and restart the daemon")]
+    NotInstalled(&'static str),
+    #[error("`{program}` failed: {cause}")]
+    Program {
+        program: &'static str,
+        cause: String,
+    },
+    #[error(
+        "cannot set up a namespace: {0}; the daemon needs Linux 5.8 and the capability SYS_ADMIN"
+    )]
+    Namespace(io::Error),
+    #[error("the daemon's user namespace lacks the user IDs of projects")]
+    UsersNotMapped,
+    #[error(transparent)]
+    Controller(#[from] MissingController),
+    #[error("cannot set the project's limits: {0}; it may already use more memory than its quota")]
+    Limits(io::Error),
+    #[error(
+        "the runner is from an earlier version; to replace it, drain the node and stop the daemon for 15 seconds"
+    )]
+    OldRunner,
+    #[error(
+        "the container runtime is not Docker as root, with memory and process limits, in the daemon's network namespace"
+    )]
+    Runtime,
+    #[error("{0}")]
+    Port(String),
+    #[error("cannot give `{}` to the project's user: {cause}", path.display())]
+    Volume { path: PathBuf, cause: io::Error },
+    #[error("cannot save the task's settings: {0}; check the data directory's disk")]
+    Save(io::Error),
+    #[error("the task's firewall rules were not set up")]
+    Unprepared,
+}
+
+/// The saved form of an isolated task.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Task {
+    user: u32,
+    is_process: bool,
+    services: Vec<SocketAddrV4>,
+    published: Vec<Port>,
+    /// Whether a container has got its published ports. Until then, they may belong to other programs of the node.
+    has_ports: bool,
+    bridges: BTreeSet<String>,
+    slice: Option<Slice>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    tasks: BTreeMap<Key, Task>,
+    /// The limits of each project, by its user.
+    limits: BTreeMap<u32, ProjectLimits>,
+}
+
+/// The settings that the kernel has received from this daemon.
+#[derive(Debug, Default)]
+struct Applied {
+    /// The last script, and the listing of the table after it.
+    table: Option<(String, String)>,
+    /// When the state was read for the last successful check of the table.
+    checked: Option<Instant>,
+    /// The known slices. Those of an earlier daemon have no limits yet.
+    slices: BTreeMap<Slice, Option<ProjectLimits>>,
+    processes: BTreeMap<Key, ProjectLimits>,
+}
+
+/// The isolated tasks of this node.
+#[derive(Debug)]
+pub struct IsolatedTasks {
+    dir: PathBuf,
+    /// Distinguishes this daemon's table and slices from those of others on the machine.
+    tag: String,
+    api: OnceLock<SocketAddr>,
+    state: Mutex<State>,
+    applied: tokio::sync::Mutex<Applied>,
+    /// Requests a check from the task that [`Self::maintain`] has started.
+    wake: OnceLock<mpsc::Sender<()>>,
+}
+
+impl IsolatedTasks {
+    /// Reads the tasks of an earlier daemon.
+    pub(crate) fn open(dir: &Path) -> Self {
+        let (tag, dir) = (starling_runner::runner::tag(dir), dir.join(DIR));
+        let read = |key: Key| {
+            let bytes = fs::read(path(&dir, key)).unwrap_or_default();
+            (key, serde_json::from_slice(&bytes).unwrap_or_default())
+        };
+        let tasks: BTreeMap<Key, Task> = paths::keys(&dir).into_iter().map(read).collect();
+        let slices = tasks
+            .values()
+            .filter_map(|task| Some((task.slice.clone()?, None)));
+        Self {
+            applied: Applied {
+                slices: slices.collect(),
+                ..Applied::default()
+            }
+            .into(),
+            state: State {
+                tasks,
+                ..State::default()
+            }
+            .into(),
+            dir,
+            tag,
+            api: OnceLock::new(),
+            wake: OnceLock::new(),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps the table and the limits in force from now on. Tasks may reach the API at this address.
+    pub(crate) fn maintain(self: &Arc<Self>, api: Option<SocketAddr>, pids: TaskPids) {
+        let (wake, woken) = mpsc::channel(1);
+        if self.wake.set(wake).is_ok() {
+            api.map(|api| self.api.set(api));
+            tokio::spawn(maintain(Arc::downgrade(self), pids, woken));
+        }
+    }
+
+    fn request_check(&self) {
+        // A full channel already holds a request.
+        self.wake.get().map(|wake| wake.try_send(()));
+    }
+
+    /// The user of a task's project, if the task is isolated.
+    pub fn project_user(&self, key: Key) -> Option<u32> {
+        self.state().tasks.get(&key).map(|task| task.user)
+    }
+
+    /// The user of an isolated process or virtual machine.
+    pub fn process_user(&self, key: Key) -> Option<u32> {
+        let state = self.state();
+        state
+            .tasks
+            .get(&key)
+            .filter(|it| it.is_process)
+            .map(|it| it.user)
+    }
+
+    /// Changes the limits of the projects with these users.
+    pub fn set_limits(&self, limits: BTreeMap<u32, ProjectLimits>) {
+        self.state().limits.extend(limits);
+    }
+
+    /// Registers a task. For a process, also prepares its volumes and its rules.
+    pub(crate) async fn admit(
+        &self,
+        launch: &mut Launch,
+        project: Project,
+    ) -> Result<(), IsolationError> {
+        let ports = match (&mut launch.container, &mut launch.machine) {
+            (Some(container), _) => container.ports.clone(),
+            (None, Some(machine)) => machine.ports_mut().to_vec(),
+            (None, None) => Vec::new(),
+        };
+        let task = Task {
+            user: project.user,
+            is_process: launch.container.is_none(),
+            services: project.services,
+            published: ports,
+            ..Task::default()
+        };
+        self.state().limits.insert(project.user, project.limits);
+        self.save((launch.task, launch.epoch), |_| Some(task))?;
+        for path in project.volumes {
+            let volume = path.clone();
+            let given = blocking(move || ownership::take_over(&volume, project.user)).await;
+            given.map_err(|cause| IsolationError::Volume { path, cause })?;
+        }
+        match launch.container {
+            Some(_) => Ok(()),
+            None => self.apply_rules().await,
+        }
+    }
+
+    /// Applies the rules for a container's bridges, and prepares its parent group.
+    pub(crate) async fn confine(
+        &self,
+        launch: &Launch,
+        bridges: BTreeSet<String>,
+        has_systemd: bool,
+    ) -> Result<Slice, IsolationError> {
+        let project = launch
+            .isolation
+            .project
+            .as_deref()
+            .ok_or(IsolationError::Unprepared)?;
+        let slice = Slice::new(
+            &self.tag,
+            project.user,
+            launch.isolation.is_best_effort,
+            has_systemd,
+        );
+        self.save((launch.task, launch.epoch), |task| {
+            let mut task = task?.clone();
+            task.bridges.extend(bridges);
+            task.slice = Some(slice.clone());
+            Some(task)
+        })?;
+        self.apply_rules().await?;
+        let mut applied = self.applied.lock().await;
+        let limits = *self
+            .state()
+            .limits
+            .get(&project.user)
+            .unwrap_or(&project.limits);
+        slice.limit(limits).await?;
+        applied.slices.insert(slice.clone(), Some(limits));
+        Ok(slice)
+    }
+
+    /// Opens the published ports of a container that has started to its own project. A failure is retried later.
+    pub(crate) async fn open_ports(&self, key: Key) {
+        let saved = self.save(key, |task| {
+            let task = task.filter(|it| !it.published.is_empty())?;
+            Some(Task {
+                has_ports: true,
+                ..task.clone()
+            })
+        });
+        if saved.is_ok() {
+            let _ = self.apply_rules().await;
+        }
+    }
+
+    fn save(
+        &self,
+        key: Key,
+        change: impl FnOnce(Option<&Task>) -> Option<Task>,
+    ) -> Result<(), IsolationError> {
+        let mut state = self.state();
+        let task = change(state.tasks.get(&key)).ok_or(IsolationError::Unprepared)?;
+        // Tasks do not survive a power failure, so the file need not be synchronized.
+        let write = || {
+            let part = self.dir.join("part");
+            fs::create_dir_all(&self.dir)?;
+            fs::write(&part, serde_json::to_vec(&task)?)?;
+            fs::rename(part, path(&self.dir, key))
+        };
+        write().map_err(IsolationError::Save)?;
+        state.tasks.insert(key, task);
+        self.request_check();
+        Ok(())
+    }
+
+    /// Forgets the tasks that have exited, or that never started. Returns them.
+    pub(crate) fn release(&self, has_ended: impl Fn(&Key) -> bool) -> Vec<Key> {
+        let mut state = self.state();
+        let ended = state.tasks.extract_if(.., |key, _| has_ended(key));
+        let ended: Vec<Key> = ended.map(|(key, _)| key).collect();
+        for key in &ended {
+            // The next daemon removes a remaining file.
+            let _ = fs::remove_file(path(&self.dir, *key));
+            self.request_check();
+        }
+        ended
+    }
+
+    /// Removes the table and the slices, after all tasks have stopped.
+    pub(crate) async fn clear(&self) {
+        self.release(|_| true);
+        if let Err(error) = self.check(&TaskPids::default()).await {
+            tracing::warn!(%error, "cannot remove the firewall rules of isolated projects");
+        }
+    }
+
+    /// The network use of each project.
+    async fn access(&self) -> BTreeMap<u32, Access> {
+        let mut projects = BTreeMap::<u32, Access>::new();
+        // A damaged file has no user.
+        for task in self.state().tasks.values().filter(|task| task.user != 0) {
+            let access = projects.entry(task.user).or_default();
+            access.has_processes |= task.is_process;
+            access.bridges.extend(task.bridges.iter().cloned());
+            access.private.extend(
+                task.services
+                    .iter()
+                    .map(|it| (Transport::Tcp, (*it).into())),
+            );
+            for port in &task.published {
+                if task.is_process {
+                    access.public.insert((port.transport, port.host));
+                } else if task.has_ports {
+                    let address = port.address.unwrap_or(Ipv4Addr::UNSPECIFIED);
+                    access
+                        .published
+                        .insert((port.transport, (address, port.host).into()));
+                }
+            }
+        }
+        if projects.values().any(|access| access.has_processes) {
+            // A datagram has no handshake that would reveal the receiver's user.
+            let sockets = blocking(|| Ok(listening::udp_sockets()))
+                .await
+                .unwrap_or_default();
+            for (user, access) in &mut projects {
+                let is_published = |port| access.public.contains(&(Transport::Udp, port));
+                let own = sockets.iter().filter(|(of, at)| {
+                    of == user && at.port() < FIRST_EPHEMERAL_PORT && !is_published(at.port())
+                });
+                let own: Vec<_> = own
+                    .take(MAX_UDP_SOCKETS)
+                    .map(|(_, at)| (Transport::Udp, *at))
+                    .collect();
+                access.private.extend(own);
+            }
+        }
+        projects
+    }
+
+    /// Makes the table match the tasks. Concurrent calls share one check.
+    async fn apply_rules(&self) -> Result<(), IsolationError> {
+        let requested = Instant::now();
+        let mut applied = self.applied.lock().await;
+        if applied.checked > Some(requested) {
+            return Ok(());
+        }
+        let (started, projects) = (Instant::now(), self.access().await);
+        let mark = self.dir.join(TABLE_MARK);
+        if projects.is_empty() && !mark.exists() {
+            return Ok(());
+        }
+        let table = format!("starling_{}", self.tag);
+        let script = rules::script(&table, &projects, self.api.get().copied());
+        let list = ["list", "table", "inet", &table];
+        if let Some((_, listing)) = applied.table.as_ref().filter(|it| it.0 == script) {
+            if programs::run("nft", &list, "")
+                .await
+                .is_ok_and(|now| now == *listing)
+            {
+                applied.checked = Some(started);
+                return Ok(());
+            }
+            tracing::warn!(
+                table,
+                "another program changed the firewall rules of isolated projects; restoring them"
+            );
+        }
+        applied.table = None;
+        if !mark.exists() {
+            fs::write(&mark, "").map_err(IsolationError::Save)?;
+        }
+        programs::run("nft", &["-f", "-"], &script).await?;
+        if projects.is_empty() {
+            return fs::remove_file(mark).map_err(IsolationError::Save);
+        }
+        applied.table = Some((script, programs::run("nft", &list, "").await?));
+        applied.checked = Some(started);
+        Ok(())
+    }
+
+    /// Restores the table, applies changed limits, and removes unused slices.
+    async fn check(&self, pids: &TaskPids) -> Result<(), IsolationError> {
+        let mut result = self.apply_rules().await;
+        let mut applied = self.applied.lock().await;
+        let (mut slices, mut processes) = (BTreeMap::new(), BTreeMap::new());
+        {
+            let state = self.state();
+            for (key, task) in &state.tasks {
+                let limits = state.limits.get(&task.user).copied();
+                slices.extend(task.slice.clone().map(|slice| (slice, limits)));
+                processes.extend(limits.zip(pids.of(*key)).map(|it| (*key, (task.user, it))));
+            }
+        }
+        let unused = applied
+            .slices
+            .extract_if(.., |slice, _| !slices.contains_key(slice));
+        for (slice, _) in unused.collect::<Vec<_>>() {
+            slice.remove().await;
+        }
+        for (slice, present) in &mut applied.slices {
+            if let Some(&Some(limits)) = slices.get(slice).filter(|it| *it != present) {
+                let changed = slice.limit(limits).await;
+                *present = changed.is_ok().then_some(limits);
+                result = result.and(changed);
+            }
+        }
+        applied
+            .processes
+            .retain(|key, _| processes.contains_key(key));
+        for (key, (user, (limits, pid))) in processes {
+            if applied.processes.get(&key) != Some(&limits) {
+                let changed = blocking(move || cgroup::limit_project_of(pid, user, limits)).await;
+                applied
+                    .processes
+                    .extend(changed.is_ok().then_some((key, limits)));
+                result = result.and(changed.map_err(IsolationError::Limits));
+            }
+        }
+        result
+    }
+}
+
+/// Runs checks until the executors are dropped.
+async fn maintain(tasks: Weak<IsolatedTasks>, pids: TaskPids, mut woken: mpsc::Receiver<()>) {
+    let mut logged = None;
+    while let Some(tasks) = tasks.upgrade() {
+        let problem = tasks
+            .check(&pids)
+            .await
+            .err()
+            .map(|error| error.to_string());
+        if let Some(error) = problem.as_ref().filter(|_| problem != logged) {
+            tracing::error!(error, "cannot update the isolation of running tasks");
+        }
+        let is_idle = problem.is_none() && tasks.state().tasks.is_empty();
+        logged = problem;
+        drop(tasks);
+        if is_idle {
+            woken.recv().await;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn path(dir: &Path, (task, epoch): Key) -> PathBuf {
+    dir.join(format!("{task}-{epoch}"))
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
