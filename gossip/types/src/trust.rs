@@ -144,6 +144,9 @@ pub struct Credential {
     pub redeem_by: Option<Time>,
     /// Whether the secret can be derived from the issuer's disk. If so, it ends when the issuer is no longer an admin.
     pub is_derived: bool,
+    /// The user that added it, as the audit log names it. Empty if that is unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub added_by: String,
 }
 
 impl Credential {
@@ -157,6 +160,7 @@ impl Credential {
             expires: None,
             redeem_by: None,
             is_derived: false,
+            added_by: String::new(),
         }
     }
 }

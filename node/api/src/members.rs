@@ -96,6 +96,9 @@ pub struct MemberView {
     /// ID of the token with which it joined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
+    /// `connected`, `unreachable`, or `removed` after `nodes rm`; omitted unless the log lists it as a member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub presence: Option<String>,
 }
 
 /// Whether a join token admits nodes.
@@ -165,6 +168,32 @@ pub struct TrustView {
     /// Conditions that need an operator's attention, each with its remedy.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// The projects that have a deployer and are not isolated; omitted if empty. Each has one of the `warnings`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unisolated: Vec<String>,
+}
+
+impl TrustView {
+    /// The warning about a project that has a deployer and is not isolated.
+    #[doc(hidden)]
+    pub fn isolation_warning(project: &str) -> String {
+        format!(
+            "project {project} has a deployer but is not isolated, so its tasks can reach those of other projects; \
+             run `starling project set {project} --isolated`"
+        )
+    }
+
+    /// The warnings other than those about isolation, which is a choice.
+    #[doc(hidden)]
+    pub fn problems(&self) -> Vec<String> {
+        let advice: Vec<_> = self
+            .unisolated
+            .iter()
+            .map(|it| Self::isolation_warning(it))
+            .collect();
+        let problems = self.warnings.iter().filter(|it| !advice.contains(it));
+        problems.cloned().collect()
+    }
 }
 
 /// The settings of a join token. The default is an admin token without limits.
@@ -274,6 +303,18 @@ pub struct TrustChanged {
     /// Descriptions of the secrets and TLS keys that an expelled node may have read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub exposed: Vec<String>,
+    /// The users that were added on an expelled node. They stay valid.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub added_users: Vec<String>,
+    /// The members that an expelled node has admitted. They stay members.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub admitted_nodes: Vec<NodeRef>,
+    /// The jobs whose variables and files an expelled node has had.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<String>,
+    /// The other jobs that it was allowed to own or run, and so may have had earlier.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub possible_jobs: Vec<String>,
     /// The secrets that a promotion with the recovery key has restored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored: Option<RestoredSecrets>,

@@ -32,6 +32,9 @@ pub struct ProjectView {
     /// The node that adds up the usage and divides the quota; omitted if none is needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ledger: Option<NodeRef>,
+    /// Whether new tasks are isolated from other projects and from their nodes; omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub isolated: bool,
 }
 
 /// A list of projects.
@@ -46,6 +49,9 @@ pub struct ProjectList {
     /// Nodes that run a version without weights and quotas. The jobs that they own are neither counted nor limited.
     #[serde(default)]
     pub outdated: Vec<NodeRef>,
+    /// The steps that remain after a change; omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A change to a project's settings. Omitted settings keep their values.
@@ -65,6 +71,9 @@ pub struct SetProject {
     /// Removes all limits before `quota` is applied.
     #[serde(default)]
     pub clear_quota: bool,
+    /// Isolates the project's new tasks. It cannot be undone, so false changes nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub isolated: bool,
 }
 
 /// The capacity that a node has set aside for particular jobs and tasks.

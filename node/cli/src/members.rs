@@ -93,8 +93,8 @@ struct GrantArgs {
 
 /// Revoke a node's membership permanently
 ///
-/// All nodes refuse its key, and reschedule its tasks. The tokens that it knows are revoked. Prints the secrets and TLS
-/// keys that it may have read, which you should change.
+/// All nodes refuse its key, and reschedule its tasks. The tokens that it knows are revoked. Prints the secrets, TLS keys
+/// and jobs that it may have read, and the users and nodes that it has added.
 #[derive(Args, Debug)]
 pub struct ExpelArgs {
     /// Node name or ID prefix
@@ -281,6 +281,25 @@ fn expelled(changed: &TrustChanged, style: Style) -> String {
     for exposed in &changed.exposed {
         page.fact("exposed", exposed);
     }
+    for job in &changed.jobs {
+        page.fact("exposed", &format!("variables and files of job {job}"));
+    }
+    if !changed.possible_jobs.is_empty() {
+        let jobs = list(&changed.possible_jobs);
+        page.fact(
+            "possibly",
+            &format!("variables and files of the jobs {jobs}"),
+        );
+    }
+    for user in &changed.added_users {
+        page.fact("added", &format!("user {user}, which stays valid"));
+    }
+    for node in &changed.admitted_nodes {
+        page.fact(
+            "added",
+            &format!("node {}, which stays a member", node.label()),
+        );
+    }
     let name = output::plain(node.label());
     format!("expelled node {name}\n{}", page.finish())
 }
@@ -298,7 +317,10 @@ fn status(view: &TrustView, style: Style) -> String {
 }
 
 fn members_table(members: &[MemberView], style: Style) -> String {
-    let mut rows = Rows::new(&["NODE", "!ID", "STATE", "ROLE", "LABELS", "?TOKEN"]);
+    let note = |member: &MemberView| member.presence.clone().filter(|it| it != "connected");
+    let columns = ["NODE", "!ID", "STATE", "ROLE", "LABELS", "?TOKEN", "NOTE"];
+    let has_notes = members.iter().any(|it| note(it).is_some());
+    let mut rows = Rows::new(&columns[..columns.len() - usize::from(!has_notes)]);
     for member in members {
         let node = &member.node;
         let cells = [
@@ -308,6 +330,7 @@ fn members_table(members: &[MemberView], style: Style) -> String {
             list(&member.role.map(|role| role.to_string())),
             list(&member.labels),
             list(&member.token),
+            note(member).unwrap_or_default(),
         ];
         rows.row(member.role.map_or(Tone::Dim, |_| Tone::Plain), cells);
     }

@@ -144,7 +144,7 @@ pub(crate) async fn nodes(args: NodesArgs) -> Result<ExitCode, CliError> {
             }
         }
         silent(&nodes.silent);
-        crate::members::warn(&trust.warnings);
+        crate::members::warn(&trust.problems());
     }
     Ok(ExitCode::SUCCESS)
 }

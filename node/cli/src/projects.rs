@@ -26,7 +26,7 @@ pub struct ProjectsArgs {
     connect: Connect,
 }
 
-/// Set a project's weight and quota
+/// Set a project's weight, quota and isolation
 #[derive(Args, Debug)]
 pub struct ProjectArgs {
     #[command(subcommand)]
@@ -38,12 +38,12 @@ enum ProjectCommand {
     Set(SetArgs),
 }
 
-/// Set a project's weight and quota
+/// Set a project's weight, quota and isolation
 ///
 /// Settings and resources that are not specified keep their values. Tasks above the quota wait; lowering a quota stops
 /// no task.
 #[derive(Args, Debug)]
-#[command(group(ArgGroup::new("settings").args(["weight", "quota", "no_quota"]).multiple(true).required(true)))]
+#[command(group(ArgGroup::new("settings").args(["weight", "quota", "no_quota", "isolated"]).multiple(true).required(true)))]
 struct SetArgs {
     /// Project name, or '' for the jobs without a project
     name: String,
@@ -56,6 +56,9 @@ struct SetArgs {
     /// Remove all limits that --quota does not specify
     #[arg(long)]
     no_quota: bool,
+    /// Give the project its own user ID, network, cgroup and firewall rules; this cannot be undone
+    #[arg(long)]
+    isolated: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -73,6 +76,7 @@ pub(crate) async fn project(args: ProjectArgs) -> Result<ExitCode, CliError> {
     let mut change = SetProject::default();
     (change.name, change.weight) = (args.name, args.weight);
     (change.quota, change.clear_quota) = (args.quota.into_iter().collect(), args.no_quota);
+    change.isolated = args.isolated;
     let client = args.connect.client()?;
     show(&client, &client.set_project(&change).await?, args.json)
 }
@@ -86,11 +90,12 @@ fn show(client: &Client, projects: &ProjectList, json: bool) -> Result<ExitCode,
         output::line(&table(&projects.items, Style::of_stdout()))?;
     }
     deployer(client).check_projects(projects);
+    crate::members::warn(&projects.warnings);
     Ok(ExitCode::SUCCESS)
 }
 
 fn table(projects: &[ProjectView], style: Style) -> String {
-    let mut rows = Rows::new(&[
+    let columns = [
         "PROJECT",
         ">WEIGHT",
         "QUOTA",
@@ -98,7 +103,10 @@ fn table(projects: &[ProjectView], style: Style) -> String {
         "BEST-EFFORT",
         ">SHARE",
         ">WAITING",
-    ]);
+        "ISOLATED",
+    ];
+    let has_isolated = projects.iter().any(|it| it.isolated);
+    let mut rows = Rows::new(&columns[..columns.len() - usize::from(!has_isolated)]);
     for project in projects {
         let cells = [
             if project.name.is_empty() {
@@ -113,6 +121,7 @@ fn table(projects: &[ProjectView], style: Style) -> String {
             amounts(&project.best_effort),
             units::percent(project.share),
             project.waiting.to_string(),
+            if project.isolated { "yes" } else { "no" }.to_owned(),
         ];
         rows.row(
             if project.waiting > 0 {

@@ -8,7 +8,7 @@ use starling_api::{AddUser, CredentialKind, Permission, UserRole, UserView};
 
 use crate::connect::Connect;
 use crate::error::CliError;
-use crate::output::{self, Style, Tone};
+use crate::output::{self, Page, Style, Tone};
 use crate::table::Rows;
 use crate::{units, values};
 
@@ -70,7 +70,8 @@ struct ListArgs {
 
 /// Revoke a user's credential
 ///
-/// The user's open streams end. Its jobs keep running, and the users that it added stay.
+/// The user's open streams end. Prints the users that it added and the jobs of its projects, which all stay, and the
+/// secrets that it could read.
 #[derive(Args, Debug)]
 struct RemoveArgs {
     /// User name
@@ -94,7 +95,7 @@ pub(crate) async fn user(args: UserArgs) -> Result<ExitCode, CliError> {
         },
         UserCommand::Rm(args) => match args.connect.client()?.remove_user(&args.name).await? {
             user if args.json => output::json(&user)?,
-            user => output::line(&format!("removed user {}", output::plain(&user.name)))?,
+            user => output::line(removed(&user, Style::of_stdout()).trim_end())?,
         },
     }
     Ok(ExitCode::SUCCESS)
@@ -125,6 +126,24 @@ async fn add(args: AddArgs) -> Result<(), CliError> {
     Ok(())
 }
 
+fn removed(user: &UserView, style: Style) -> String {
+    let mut page = Page::new(style);
+    for name in &user.added_users {
+        page.fact("added", &format!("user {name}, which stays valid"));
+    }
+    for secret in &user.exposed {
+        page.fact("exposed", &format!("secret {secret}"));
+    }
+    for job in &user.jobs {
+        page.fact("running", &format!("job {job}"));
+    }
+    format!(
+        "removed user {}\n{}",
+        output::plain(&user.name),
+        page.finish()
+    )
+}
+
 fn table(users: &[UserView], style: Style) -> String {
     let mut rows = Rows::new(&[
         "USER",
@@ -133,6 +152,7 @@ fn table(users: &[UserView], style: Style) -> String {
         "ALLOWED",
         "CREDENTIAL",
         "EXPIRES",
+        "?ADDED BY",
     ]);
     for user in users {
         let allowed = user.access.allow.iter().map(|it| it.name().to_owned());
@@ -146,6 +166,10 @@ fn table(users: &[UserView], style: Style) -> String {
             .expires_at_ms
             .map_or_else(|| "never".to_owned(), units::moment);
         let (role, projects) = (user.access.role.to_string(), user.access.projects.join(","));
+        let issuer = user.added_by.as_deref().into_iter();
+        let issuer: Vec<_> = issuer
+            .chain(user.issuer.as_ref().map(|it| it.label()))
+            .collect();
         let cells = [
             user.name.clone(),
             role,
@@ -153,6 +177,7 @@ fn table(users: &[UserView], style: Style) -> String {
             allowed.join(","),
             kind.to_owned(),
             expires,
+            issuer.join(" on "),
         ];
         rows.row(Tone::Plain, cells);
     }

@@ -37,7 +37,12 @@ pub struct Node {
 
 impl Node {
     pub fn audit(&self) -> Audit {
-        Audit::open(&self.dir.join("audit"), self.name.clone()).unwrap()
+        Audit::open(
+            &self.dir.join("audit"),
+            self.name.clone(),
+            self.handle.trust().clone(),
+        )
+        .unwrap()
     }
 }
 
@@ -76,7 +81,7 @@ impl<P: Protocol> Daemon<P> {
         let (engine, clock) = (world.engine(id).unwrap(), Clock::simulated(date));
         let events = EventLog::new(History::open(&dir, 0), None, clock.dates());
         let (handle, requests) = Handle::new(events);
-        handle.roster_sender(engine);
+        handle.publish_trust(engine);
         let config = ContainersConfig {
             node: id.to_string(),
             sockets: Sockets::Off,

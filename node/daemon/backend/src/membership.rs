@@ -31,14 +31,16 @@ impl Cluster {
         change: TrustChange,
         recovery_key: Option<String>,
     ) -> Result<TrustChanged, ApiError> {
-        let exposed = match &change {
+        let (exposed, jobs) = match &change {
             TrustChange::Expel { node, .. } => {
-                self.held_by(self.members().resolve(node).await?).await
+                let node = self.members().resolve(node).await?;
+                (self.held_by(node).await, self.jobs_of(node).await?)
             }
-            _ => Vec::new(),
+            _ => Default::default(),
         };
         let mut changed = self.members().change(change, recovery_key).await?;
         changed.exposed = exposed;
+        jobs.report(&mut changed);
         Ok(changed)
     }
 

@@ -147,6 +147,7 @@ plain_calls! {
     Requirements => local.read(starling_views::snapshot::requirements),
     MissingPaths(paths) => crate::snapshot::missing_paths(paths),
     Findings { declared } => local.findings(declared),
+    JobsOf(node) => local.read(move |engine| starling_views::exposure::jobs_of(engine, node)),
     FailedChecks => ready(Ok(local.failed_checks())),
     RemoveJob(job) => local.remove_job(job),
     Projects => local.read(sharing::projects),

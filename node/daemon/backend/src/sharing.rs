@@ -31,6 +31,13 @@ fn outdated(engine: &Engine, protocol: u32) -> Vec<NodeRef> {
         .collect()
 }
 
+/// A project with the default weight, and without a quota or usage.
+fn unset(name: String) -> ProjectView {
+    let mut project = ProjectView::default();
+    (project.name, project.weight) = (name, 1.0);
+    project
+}
+
 fn imbalance(engine: &Engine, job: JobId) -> Option<ImbalanceView> {
     let imbalance = engine.imbalance(job);
     let mut view = ImbalanceView::default();
@@ -96,7 +103,12 @@ impl Cluster {
                 .into_iter()
                 .chain(remote.items.into_iter().flatten());
             let mut list = ProjectList::default();
+            let isolated = engine.roster().isolated();
+            let reports = reports.chain(isolated.keys().map(|name| unset(name.clone())));
             list.items = sharing::merge_projects(reports, &sharing::capacity(engine));
+            for project in &mut list.items {
+                project.isolated = isolated.contains_key(&project.name);
+            }
             (list.silent, list.outdated) = (remote.silent, outdated(engine, FIRST_PROTOCOL));
             list
         };
@@ -113,6 +125,10 @@ impl Cluster {
             |project| (project.weight, project.quota),
         );
         let (weight, quota) = project_settings(&change, (weight, &quota))?;
+        let warnings = match change.isolated {
+            true => self.isolate(&change.name).await?,
+            false => Vec::new(),
+        };
         let (name, weight) = (
             change.name.clone(),
             (weight != DEFAULT_WEIGHT).then_some(weight),
@@ -128,10 +144,9 @@ impl Cluster {
         list.items.retain(|project| project.name == change.name);
         if list.items.is_empty() {
             // A project with neither settings nor jobs is not listed.
-            let mut project = ProjectView::default();
-            (project.name, project.weight) = (change.name, 1.0);
-            list.items.push(project);
+            list.items.push(unset(change.name));
         }
+        list.warnings = warnings;
         Ok(list)
     }
 

@@ -7,6 +7,7 @@ use starling_http::backend::problems::Problems;
 use starling_http::backend::projects::Response;
 use starling_http::{Backend as _, JobRef};
 use starling_peer::call;
+use starling_trust::members::own_warnings;
 use starling_views::findings::{NodeFindings, problems};
 
 use crate::{Cluster, NodeService};
@@ -19,6 +20,10 @@ impl NodeService {
         let mut found = self
             .read(move |engine| NodeFindings::of(engine, declared))
             .await?;
+        let trust = self.read(own_warnings).await?.into_iter();
+        found
+            .problems
+            .extend(trust.map(|text| (HealthLevel::Warning, None, text)));
         let closed = self.services.closed_ports().await.into_iter();
         found
             .problems
@@ -32,6 +37,9 @@ impl NodeService {
                 .map(|(level, text)| (level, None, text)),
         );
         let notes = self.handle.notes();
+        found
+            .problems
+            .extend(notes.clones().map(|text| (HealthLevel::Error, None, text)));
         found.has_proxy = notes
             .proxy_polled_at
             .is_some_and(|at| at.elapsed() < PROXY_TTL);
@@ -83,6 +91,8 @@ impl Problems for Cluster {
                     .find(|it| it.id == id)
                     .map(NodeView::reference)
             };
+            let mut warnings = trust.problems();
+            warnings.retain(|text| own.problems.iter().all(|it| it.2 != *text));
             let mut parts = vec![(self.me.clone(), own)];
             parts.extend(
                 others
@@ -92,8 +102,7 @@ impl Problems for Cluster {
             parts.sort_by(|a, b| a.0.name.cmp(&b.0.name));
             let mut found = problems(&parts, &nodes.items, &jobs);
             found.extend(
-                trust
-                    .warnings
+                warnings
                     .into_iter()
                     .map(|text| Problem::new(HealthLevel::Warning, text)),
             );

@@ -18,6 +18,7 @@ use crate::history::{History, Record};
 use crate::latency::Latency;
 use crate::notes::Notes;
 use crate::traces::Tracer;
+use crate::trust::Published;
 
 /// Capacity of the driver's request queue.
 pub(crate) const REQUESTS: usize = 1_024;
@@ -70,7 +71,7 @@ pub struct Handle {
     restarts: Arc<AtomicBool>,
     notes: Arc<Mutex<Notes>>,
     task_changes: watch::Sender<()>,
-    roster: watch::Sender<Arc<Roster>>,
+    trust: Published,
 }
 
 impl Handle {
@@ -82,7 +83,7 @@ impl Handle {
             restarts: Arc::default(),
             notes: Arc::default(),
             task_changes: watch::Sender::new(()),
-            roster: watch::Sender::default(),
+            trust: Published::default(),
         };
         (handle, receiver)
     }
@@ -164,14 +165,24 @@ impl Handle {
 
     /// The members and their rights. A change is published before the reply to the command that caused it.
     pub fn roster(&self) -> watch::Receiver<Arc<Roster>> {
-        self.roster.subscribe()
+        self.trust.roster()
     }
 
-    /// The driver's side of [`Handle::roster`]. It publishes the engine's roster at once, because the default one
-    /// trusts every peer.
-    pub fn roster_sender(&self, engine: &Engine) -> watch::Sender<Arc<Roster>> {
-        self.roster.send_replace(Arc::clone(engine.roster()));
-        self.roster.clone()
+    /// The source of [`Handle::roster`], and of the admins' date.
+    pub const fn trust(&self) -> &Published {
+        &self.trust
+    }
+
+    /// The driver's side of [`Handle::trust`]. It publishes the engine's roster at once, because the default one trusts
+    /// every peer.
+    pub fn publish_trust(&self, engine: &Engine) -> Published {
+        self.trust.update(engine, engine.gossip().now());
+        self.trust.clone()
+    }
+
+    /// The driver's side of [`Handle::notes`].
+    pub fn shared_notes(&self) -> Arc<Mutex<Notes>> {
+        Arc::clone(&self.notes)
     }
 
     /// Shuts down the daemon once its state is on disk. Tasks keep running.

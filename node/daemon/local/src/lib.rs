@@ -12,3 +12,4 @@ pub mod latency;
 pub mod notes;
 pub mod timeouts;
 pub mod traces;
+pub mod trust;

@@ -1,9 +1,13 @@
 //! Observations of the daemon that users should see, and on which the engine decides nothing.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use starling_wire::{Epoch, TaskId};
+use starling_wire::{Epoch, NodeId, TaskId};
 use tokio::time::Instant;
+
+/// Time for which a cloned node is reported after it was last seen.
+const CLONE_TTL: Duration = Duration::from_mins(5);
 
 #[derive(Debug, Default)]
 pub struct Notes {
@@ -13,6 +17,24 @@ pub struct Notes {
     pub certificates_error: Option<String>,
     /// The cause of each failing check. The flag in the key marks health checks.
     pub failed_checks: BTreeMap<((TaskId, Epoch), bool), String>,
+    /// For each node ID that two daemons share, when that was last seen, and the message.
+    clones: BTreeMap<NodeId, (Instant, String)>,
     /// When an external proxy last read the published names.
     pub proxy_polled_at: Option<Instant>,
+}
+
+impl Notes {
+    pub fn note_clone(&mut self, node: NodeId, text: String) {
+        self.clones.retain(|_, (at, _)| at.elapsed() < CLONE_TTL);
+        self.clones.insert(node, (Instant::now(), text));
+    }
+
+    /// The messages about the nodes that were recently seen twice.
+    pub fn clones(&self) -> impl Iterator<Item = String> {
+        let recent = self
+            .clones
+            .iter()
+            .filter(|(_, it)| it.0.elapsed() < CLONE_TTL);
+        recent.map(|(node, (_, text))| format!("node {}: {text}", node.short()))
+    }
 }

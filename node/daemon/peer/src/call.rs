@@ -118,6 +118,7 @@ calls! {
     pub Offers(job: JobId, query: api::OfferQuery) -> api::Offers;
     pub Snapshot -> SnapshotPart;
     pub Findings { declared: bool } -> NodeFindings;
+    pub JobsOf(node: NodeId) -> Vec<(String, bool)>;
     pub FailedChecks -> Vec<(TaskId, String)>;
     pub RemoveJob(job: JobId) -> ();
     pub Requirements -> Vec<JobRequirements>;

@@ -177,6 +177,8 @@ pub enum PeerRequest {
     Requirements,
     /// The paths among these that the node lacks.
     MissingPaths(Vec<String>),
+    /// The jobs in the node's records that another node may have had. Since version 14.
+    JobsOf(NodeId),
 }
 
 /// A request to a node that stores a volume's data.
@@ -247,6 +249,7 @@ impl PeerRequest {
             | Self::Batch(..)
             | Self::Trigger(_)
             | Self::Secret(secrets::SecretCall::Offer(_) | secrets::SecretCall::Compare { .. })
+            | Self::Secret(secrets::SecretCall::BackUp(_) | secrets::SecretCall::HandOver(..))
             | Self::Content(ContentRequest::KeepResults(..))
             | Self::Volume(VolumeRequest::Use(_)) => LONG_RESPONSE_TIMEOUT,
             Self::Volume(VolumeRequest::Remove(_) | VolumeRequest::RemoveLeftovers(_)) => {
@@ -562,6 +565,7 @@ mod tests {
                 from_file: true,
                 is_removed: false,
                 exposed: [NodeId([5; 32])].into(),
+                order: None,
             }])),
         ]
     }

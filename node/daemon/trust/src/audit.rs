@@ -9,9 +9,9 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use starling_api::{ApiError, AuditQuery, AuditRecord, NodeRef, codes};
+use starling_local::trust::Published;
 use tokio::sync::{mpsc, oneshot};
 
 /// Maximum number of records that wait for the disk. Further ones are only counted.
@@ -27,6 +27,7 @@ const REFUSALS: (&str, u64) = ("refusals", 1 << 20);
 pub struct Audit {
     queue: mpsc::Sender<Message>,
     lost: Arc<AtomicU64>,
+    dates: Published,
 }
 
 enum Message {
@@ -37,11 +38,19 @@ enum Message {
 
 impl Audit {
     /// Starts the thread that writes to `dir`. The thread ends with the last handle.
-    pub fn open(dir: &Path, me: NodeRef) -> io::Result<Self> {
-        Self::with_series(me, [CHANGES, REFUSALS].map(|it| Series::new(dir, it)))
+    pub fn open(dir: &Path, me: NodeRef, dates: Published) -> io::Result<Self> {
+        Self::with_series(
+            me,
+            dates,
+            [CHANGES, REFUSALS].map(|it| Series::new(dir, it)),
+        )
     }
 
-    fn with_series(me: NodeRef, [changes, refusals]: [Series; 2]) -> io::Result<Self> {
+    fn with_series(
+        me: NodeRef,
+        dates: Published,
+        [changes, refusals]: [Series; 2],
+    ) -> io::Result<Self> {
         let (queue, messages) = mpsc::channel(QUEUE);
         let lost = Arc::default();
         let writer = Writer {
@@ -49,10 +58,11 @@ impl Audit {
             changes,
             refusals,
             lost: Arc::clone(&lost),
+            dates: dates.clone(),
         };
         let thread = std::thread::Builder::new().name("audit".to_owned());
         thread.spawn(move || writer.run(messages))?;
-        Ok(Self { queue, lost })
+        Ok(Self { queue, lost, dates })
     }
 
     /// Records an action. No argument may contain a secret value.
@@ -61,7 +71,7 @@ impl Audit {
     }
 
     pub(crate) fn append(&self, mut record: AuditRecord) {
-        record.at_ms = now_ms();
+        record.at_ms = self.dates.record_date().as_millis();
         for text in [&mut record.user, &mut record.object] {
             text.truncate(text.floor_char_boundary(MAX_TEXT));
             text.shrink_to_fit();
@@ -96,11 +106,6 @@ impl Audit {
     }
 }
 
-pub(crate) fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    u64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
-}
-
 /// Sorts records by time, and retains the newest `limit`.
 pub(crate) fn keep_newest(records: &mut Vec<AuditRecord>, limit: u32) {
     records.sort_by_key(|record| record.at_ms);
@@ -113,6 +118,7 @@ struct Writer {
     refusals: Series,
     /// Number of records that were not written and are not yet reported in the log.
     lost: Arc<AtomicU64>,
+    dates: Published,
 }
 
 impl Writer {
@@ -144,7 +150,7 @@ impl Writer {
         if lost > 0 {
             let mut record =
                 AuditRecord::new("-", "lose records", &lost.to_string(), codes::STORAGE);
-            record.at_ms = now_ms();
+            record.at_ms = self.dates.record_date().as_millis();
             self.write(record)?;
             self.lost.fetch_sub(lost, Ordering::Relaxed);
         }
@@ -254,7 +260,7 @@ mod tests {
             name: "attic".into(),
         };
         let series = ["changes", "refusals"].map(|name| Series::new(dir, (name, 2_000)));
-        Audit::with_series(me, series).unwrap()
+        Audit::with_series(me, Published::default(), series).unwrap()
     }
 
     async fn objects(audit: &Audit, change: impl FnOnce(&mut AuditQuery)) -> Vec<String> {

@@ -4,6 +4,9 @@ mod calls;
 mod lookups;
 mod plan;
 mod view;
+mod warnings;
+
+use std::sync::Arc;
 
 use data_encoding::BASE32_NOPAD;
 use rand::TryRng;
@@ -26,6 +29,7 @@ pub use lookups::check_job_lists;
 use plan::impossible;
 use view::Snapshot;
 pub use view::known_nodes;
+pub use warnings::own_warnings;
 
 /// The label that a worker must be granted to act as an ingress and get TLS keys. Admins have every label.
 pub const INGRESS_GRANT: &str = "ingress";
@@ -55,7 +59,7 @@ impl Members<'_> {
     ) -> Result<TrustChanged, ApiError> {
         let before = self.snapshot().await?;
         let signer = recovery_key.map(|key| recovery_signer(&before, &change, &key));
-        let signer = signer.transpose()?;
+        let signer = signer.transpose()?.map(Arc::new);
         if signer.is_none() && !before.roster.is_admin(&before.me) {
             return Err(calls::forbidden("change the membership"));
         }
@@ -87,11 +91,26 @@ impl Members<'_> {
             _ => return Err(ApiError::internal("unknown change of the membership")),
         };
         if !before.has_done(&action) {
-            self.append(action.clone(), signer).await?;
+            for action in [action.clone()]
+                .into_iter()
+                .chain(before.settlement(&action))
+            {
+                self.append(action, signer.clone()).await?;
+            }
         }
         let mut changed = self.snapshot().await?.report(&action);
         changed.recovery_key = recovery_key;
         Ok(changed)
+    }
+
+    /// Isolates a project, unless it is isolated.
+    pub async fn isolate(self, project: &str) -> Result<(), ApiError> {
+        let state = self.snapshot().await?;
+        let action = state.isolate(project)?;
+        match state.has_done(&action) {
+            true => Ok(()),
+            false => self.append(action, None).await,
+        }
     }
 
     /// The token without limits. It stays the same until it is revoked.
@@ -111,13 +130,13 @@ impl Members<'_> {
         Ok(self.handle.read(Snapshot::of).await?)
     }
 
-    async fn append(self, action: Action, signer: Option<Ed25519>) -> Result<(), ApiError> {
+    async fn append(self, action: Action, signer: Option<Arc<Ed25519>>) -> Result<(), ApiError> {
         let command = match signer {
             None => TrustCommand::Append(action),
             Some(signer) => {
                 let sign = move |engine: &Engine| {
                     let date = engine.cluster_time(engine.gossip().now());
-                    engine.trust_log().clone().append(&signer, date, action)
+                    engine.trust_log().clone().append(&*signer, date, action)
                 };
                 let entry = self.handle.read(sign).await?;
                 TrustCommand::Merge(vec![entry.map_err(|error| refused(&error))?])

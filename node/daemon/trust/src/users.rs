@@ -3,6 +3,7 @@
 mod addresses;
 mod roles;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +12,9 @@ use sha2::{Digest as _, Sha256};
 use starling_api::authority::{Authority, Pending, Proof};
 use starling_api::{
     AddUser, AddedUser, Answer, ApiError, ApiNode, AuditQuery, AuditRecord, CredentialKind,
-    NodeRef, NodeState, UserView, codes,
+    NodeRef, NodeState, TrustView, UserView, codes,
 };
-use starling_engine::trust::{CredentialState, Roster, TrustCommand};
+use starling_engine::trust::{CredentialState, Roster, TrustCommand, TrustError};
 use starling_engine::{Command, Engine};
 use starling_local::handle::Handle;
 use starling_net::Net;
@@ -23,7 +24,7 @@ use starling_wire::trust::{self, Action, Credential, KeyId};
 use starling_wire::{NodeId, Time};
 use tokio::sync::{Mutex, watch};
 
-use crate::audit::{Audit, keep_newest, now_ms};
+use crate::audit::{Audit, keep_newest};
 use addresses::Directory;
 pub use addresses::{ApiAddress, advertised_hosts};
 
@@ -60,6 +61,32 @@ impl Users {
 
     fn roster(&self) -> Arc<Roster> {
         Arc::clone(&self.roster.borrow())
+    }
+
+    fn now(&self) -> Time {
+        self.handle.trust().date()
+    }
+
+    /// The valid users that `name` has added, directly or through others.
+    fn added_through(&self, name: &str) -> Vec<String> {
+        let (roster, now) = (self.roster(), self.now());
+        let (mut found, mut issuers) = (BTreeSet::new(), vec![name]);
+        while let Some(issuer) = issuers.pop() {
+            let all = roster.credentials().values().map(|it| &it.credential);
+            let added = all
+                .filter(|it| it.added_by == issuer)
+                .map(|it| it.name.as_str());
+            issuers.extend(added.filter(|name| found.insert(*name)));
+        }
+        let valid = roster
+            .credentials()
+            .values()
+            .filter(|it| is_listed(it, now));
+        let valid: BTreeSet<_> = valid.map(|it| it.credential.name.as_str()).collect();
+        found
+            .intersection(&valid)
+            .map(ToString::to_string)
+            .collect()
     }
 
     async fn append(&self, action: Action) -> Result<(), ApiError> {
@@ -99,8 +126,14 @@ impl Users {
                 trust::CredentialKind::Key,
             ),
         };
-        let now = now();
+        let (roster, now) = (self.roster(), self.now());
+        let projects = request.access.projects.iter();
+        let open = projects.filter(|it| !it.is_empty() && roster.project_user(it).is_none());
+        added
+            .warnings
+            .extend(open.map(|it| TrustView::isolation_warning(it)));
         let mut credential = Credential::new(id, kind, request.name.clone(), role);
+        credential.added_by.clone_from(&request.added_by);
         credential.expires = request
             .valid_for_ms
             .map(|it| now + Duration::from_millis(it));
@@ -129,9 +162,11 @@ impl Users {
                 removed = Some(view(&state.credential, state.key.is_some()));
             }
         }
-        removed.ok_or_else(|| {
+        let mut removed = removed.ok_or_else(|| {
             ApiError::not_found("user", &name).with_remedy("list users with `starling user ls`")
-        })
+        })?;
+        removed.added_users = self.added_through(&name);
+        Ok(removed)
     }
 
     async fn register(&self, invite: [u8; 32], key: [u8; 32]) -> Result<UserView, ApiError> {
@@ -201,15 +236,18 @@ impl Authority for Users {
     }
 
     fn authenticate(&self, proof: &Proof) -> Option<UserView> {
-        let (roster, now) = (self.roster(), now());
+        let (roster, now) = (self.roster(), self.now());
         roster.role(&self.me)?;
         match proof {
             Proof::Token(secret) => Some(view(roster.user_by_bearer(&hash(secret), now)?, false)),
             Proof::Key(key) => match roster.user_by_key(&KeyId(*key), now) {
                 Some(credential) => Some(view(credential, true)),
                 None => {
-                    let user = current(roster.credentials().get(&KeyId(*key))?, now);
-                    user.filter(|user| user.kind == CredentialKind::Invite)
+                    let state = roster.credentials().get(&KeyId(*key))?;
+                    state
+                        .check(now)
+                        .ok()
+                        .map(|()| view(&state.credential, false))
                 }
             },
         }
@@ -224,9 +262,17 @@ impl Authority for Users {
     }
 
     fn users(&self) -> Vec<UserView> {
-        let (roster, now) = (self.roster(), now());
-        let states = roster.credentials().values();
-        let mut users: Vec<_> = states.filter_map(|state| current(state, now)).collect();
+        let (roster, now) = (self.roster(), self.now());
+        let states = roster
+            .credentials()
+            .values()
+            .filter(|it| is_listed(it, now));
+        let users = states.map(|state| {
+            let mut user = view(&state.credential, state.key.is_some());
+            user.issuer = Some(issuer(&roster, &state.issuer));
+            user
+        });
+        let mut users: Vec<_> = users.collect();
         users.sort_by(|a, b| a.name.cmp(&b.name));
         users
     }
@@ -248,25 +294,29 @@ impl Authority for Users {
     }
 }
 
-fn now() -> Time {
-    Time::from_millis(now_ms())
-}
-
 /// The secret has 256 random bits, so its hash needs neither a salt nor a comparison in constant time.
 fn hash(secret: &[u8; 32]) -> KeyId {
     KeyId(Sha256::digest(secret).into())
 }
 
-/// The user of a credential that is valid.
-fn current(state: &CredentialState, now: Time) -> Option<UserView> {
-    let user = view(&state.credential, state.key.is_some());
-    let has_expired = user.expires_at_ms.is_some_and(|end| end <= now.as_millis());
-    (!state.is_revoked && !has_expired).then_some(user)
+/// Whether a credential is valid, or will be once the clock is set.
+fn is_listed(state: &CredentialState, now: Time) -> bool {
+    !state.is_revoked && state.check_expiry(now) != Err(TrustError::TokenExpired)
+}
+
+fn issuer(roster: &Roster, node: &NodeId) -> NodeRef {
+    let name = roster.member(node).map(|it| &it.name);
+    let name = name.or_else(|| Some(&roster.expelled().get(node)?.name));
+    NodeRef {
+        id: node.to_string(),
+        name: name.cloned().unwrap_or_default(),
+    }
 }
 
 fn view(credential: &Credential, is_redeemed: bool) -> UserView {
     let mut user = UserView::default();
     user.name.clone_from(&credential.name);
+    user.added_by = Some(credential.added_by.clone()).filter(|it| !it.is_empty());
     user.access = roles::access(&credential.role);
     user.kind = match credential.kind {
         trust::CredentialKind::Key if is_redeemed => CredentialKind::Key,

@@ -6,6 +6,7 @@ pub mod class_table;
 pub mod classes;
 pub mod dates;
 pub mod declared;
+pub mod exposure;
 pub mod findings;
 mod health;
 pub mod images;

@@ -147,8 +147,8 @@ impl Engine {
         if demoted == Some(me) {
             self.check_other_admin()?;
         }
-        // A worker must not be able to take the name of a member that joined without a token.
-        if matches!(action, Action::Admit { .. } | Action::Grant { .. }) {
+        // A worker must not be able to take the name of a member that joined without a token. Users show their issuer's.
+        if matches!(action, Action::Admit { .. } | Action::Grant { .. } | Action::Credential(_)) {
             self.record_names(date);
         }
         self.trust.log.append(self.gossip.signer(), date, action)?;

@@ -132,6 +132,17 @@ impl Engine {
         }
     }
 
+    /// Whether a node has certainly had a job's spec. `None` if it was never allowed to.
+    #[doc(hidden)]
+    pub fn exposure(&self, job: &crate::Job, node: &NodeId) -> Option<bool> {
+        let roster = self.gossip.roster();
+        let is_certain = job.lists(node)
+            || job.tasks.iter().any(|task| task.node == Some(*node))
+            || (roster.was_admin(node) && job.spec.version().is_some());
+        let is_possible = || roster.was_admin(node) || self.members.may_know(node, &job.spec, &self.gossip);
+        (is_certain || is_possible()).then_some(is_certain)
+    }
+
     /// Runs a command, unless this node's role forbids it.
     pub(super) fn checked_command(
         &mut self,

@@ -122,7 +122,7 @@ async fn add(
     State(app): State<App>,
     caller: Caller,
     axum::Extension(peer): axum::Extension<std::sync::Arc<Peer>>,
-    Body(request): Body<AddUser>,
+    Body(mut request): Body<AddUser>,
 ) -> Reply<(StatusCode, Json<AddedUser>)> {
     caller.acts_on(format!("{} ({})", request.name, request.access.role));
     if let Transport::Tcp {
@@ -137,6 +137,7 @@ async fn add(
             .with_remedy("run `starling user add` on a node")
             .into());
     }
+    caller.name().clone_into(&mut request.added_by);
     let added = app.authority()?.add_user(request).await?;
     Ok((StatusCode::CREATED, Json(added)))
 }
@@ -156,7 +157,21 @@ async fn add(
     )
 )]
 async fn remove(State(app): State<App>, Segment(name): Segment) -> Reply<Json<UserView>> {
-    Ok(Json(app.authority()?.remove_user(name).await?))
+    let mut user = app.authority()?.remove_user(name).await?;
+    let access = user.access.clone();
+    let could_use =
+        |project: &String| access.role == UserRole::Admin || access.projects.contains(project);
+    if access.role != UserRole::Viewer {
+        // The user is removed, so a failure of these lists must not fail the request.
+        let (secrets, jobs) = tokio::join!(app.backend.secrets(), app.backend.jobs());
+        let secrets = secrets.into_iter().flat_map(|it| it.items);
+        let secrets = secrets.filter(|it| it.latest && could_use(&it.project));
+        user.exposed = secrets.map(|it| it.qualified_name()).collect();
+        let jobs = jobs.into_iter().flat_map(|it| it.items);
+        let jobs = jobs.filter(|it| !it.state.is_over() && could_use(&it.project));
+        user.jobs = jobs.map(|it| it.qualified_name()).collect();
+    }
+    Ok(Json(user))
 }
 
 /// Get the audit records of all nodes, oldest first

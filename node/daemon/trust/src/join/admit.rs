@@ -87,6 +87,7 @@ pub async fn admit(handle: &Handle, proof: InviteProof, name: &str) -> Result<()
         Err(CommandError::Trust(TrustError::TokenRevoked)) => Err(Denial::Revoked),
         Err(CommandError::Trust(TrustError::TokenUsedUp)) => Err(Denial::UsedUp),
         Err(CommandError::Trust(TrustError::UnknownToken)) => Err(Denial::UnknownToken),
+        Err(CommandError::Trust(TrustError::Suspended(_))) => Err(Denial::Suspended),
         Err(CommandError::Trust(TrustError::Expelled(_))) => Err(Denial::Expelled),
         Err(error) => {
             tracing::warn!(node = %NodeId(proof.subject.0).short(), %error, "cannot admit a node");

@@ -78,7 +78,7 @@ fn rule(request: &PeerRequest) -> Rule {
         Peer::Residents | Peer::Metrics | Peer::Faults => Rule::Member,
         Peer::Projects | Peer::Snapshot | Peer::Allocations => Rule::Member,
         Peer::Volume(Volume::Use(_) | Volume::Status) => Rule::Member,
-        Peer::Findings { .. } | Peer::FailedChecks => Rule::Member,
+        Peer::Findings { .. } | Peer::FailedChecks | Peer::JobsOf(_) => Rule::Member,
         Peer::Events { .. } => Rule::Limited,
         Peer::Job { id, .. } => Rule::Job(*id),
         // A task on any node may be the client of any service.

@@ -1,7 +1,7 @@
 //! Turns a membership request into the log entry that carries it out, or refuses it.
 
 use starling_api::{Admission, ApiError, MemberRole, ambiguous, clipped, codes, resolve_node};
-use starling_engine::trust::Mode;
+use starling_engine::trust::{Conflict, Mode};
 use starling_wire::NodeId;
 use starling_wire::trust::{Action, GrantedLabels, NodeRole};
 
@@ -11,6 +11,8 @@ use crate::join::Membership;
 
 /// The first protocol version with a membership log.
 const FIRST_PROTOCOL: u32 = 10;
+/// The first protocol version with isolated projects.
+pub(super) const ISOLATION_PROTOCOL: u32 = 14;
 
 pub(super) fn impossible(problem: impl Into<String>, remedy: impl Into<String>) -> ApiError {
     ApiError::new(codes::IMPOSSIBLE, problem).with_remedy(remedy)
@@ -42,10 +44,16 @@ impl Snapshot {
     pub(super) fn resolve(&self, text: &str) -> Result<NodeId, ApiError> {
         let all = self.nodes();
         let current = all.iter().filter(|node| !self.roster.is_expelled(node));
-        let found = match resolve_node(text, current.map(|node| self.node(node))) {
+        let found = match resolve_node(text, current.clone().map(|node| self.node(node))) {
             Err(error) if error.code == codes::NOT_FOUND => {
                 let found = resolve_node(text, all.iter().map(|node| self.node(node)));
                 found.map_err(|error| error.with_remedy("`starling trust status` lists the nodes"))
+            }
+            Err(error) => {
+                let namesakes = current.filter(|node| self.node(node).name == text);
+                Err(namesakes.fold(error, |error, node| {
+                    error.with_detail(None, format!("{} is {}", node.short(), self.presence(node)))
+                }))
             }
             found => found,
         };
@@ -56,13 +64,17 @@ impl Snapshot {
     pub(super) fn has_done(&self, action: &Action) -> bool {
         let roster = &self.roster;
         match action {
-            Action::Expel { node, .. } => roster.is_expelled(node),
+            Action::Expel { node, .. } => {
+                roster.is_expelled(node) && self.settlement(action).is_empty()
+            }
             Action::Revoke { key } => roster.invites().get(key).is_some_and(|it| it.is_revoked),
             Action::Grant { node, role, labels } => {
                 let member = roster.member(node);
                 member.is_some_and(|it| it.role == *role && it.labels == *labels)
+                    && !self.contested.contains(node)
             }
             Action::Lock => roster.mode() == Mode::Locked,
+            Action::Isolate { project, .. } => roster.project_user(project).is_some(),
             _ => false,
         }
     }
@@ -109,6 +121,53 @@ impl Snapshot {
         }
         let name = found.name;
         Ok(Action::Expel { node, name })
+    }
+
+    /// The grants that confirm the nodes which an expelled node has removed in a dispute. Other nodes keep those removals.
+    pub(super) fn settlement(&self, action: &Action) -> Vec<Action> {
+        let Action::Expel { node: expelled, .. } = action else {
+            return Vec::new();
+        };
+        let subjects = self.roster.conflicts().iter().filter_map(|it| match it {
+            Conflict::Disputed {
+                signer,
+                action: Action::Expel { node, .. } | Action::Grant { node, .. },
+                ..
+            } if signer == expelled => Some(*node),
+            _ => None,
+        });
+        let confirm = |node: NodeId| {
+            let member = self.roster.member(&node)?;
+            let (role, labels) = (member.role, member.labels.clone());
+            Some(Action::Grant { node, role, labels })
+        };
+        subjects.filter_map(confirm).collect()
+    }
+
+    /// Refuses while a member would ignore the isolation.
+    pub(super) fn isolate(&self, project: &str) -> Result<Action, ApiError> {
+        if project.is_empty() {
+            let problem = "the jobs without a project cannot be isolated";
+            return Err(ApiError::invalid("name", problem, "give them a project"));
+        }
+        if self.roster.mode() == Mode::SharedSecret {
+            let problem = "isolation needs a membership log";
+            return Err(impossible(problem, "run `starling trust enable`"));
+        }
+        let action = self.roster.isolation(project);
+        let old = self
+            .below(ISOLATION_PROTOCOL)
+            .find(|it| self.roster.is_admin(it));
+        match old.filter(|_| !self.has_done(&action)) {
+            Some(node) => Err(impossible(
+                format!(
+                    "admin {} runs a version without isolation",
+                    self.node(&node).label()
+                ),
+                "upgrade it, or remove it with `starling nodes rm`",
+            )),
+            None => Ok(action),
+        }
     }
 
     pub(super) fn grant(

@@ -68,7 +68,10 @@ fn a_change_keeps_the_rights_that_it_does_not_name() {
         me: ADMIN,
         date: Time::default(),
         roster: log().roster().clone(),
+        log_date: Time::default(),
         known: std::collections::BTreeMap::new(),
+        removed: std::collections::BTreeSet::new(),
+        contested: std::collections::BTreeSet::new(),
     };
     let node = INGRESS_WORKER.to_string();
     assert!(state.has_done(&state.grant(&node, None, None).unwrap()));

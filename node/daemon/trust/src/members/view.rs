@@ -8,7 +8,7 @@ use starling_api::{
     TrustMode, TrustView,
 };
 use starling_engine::Engine;
-use starling_engine::trust::{Mode, Roster, TrustError};
+use starling_engine::trust::{CredentialState, Mode, Roster, TrustError};
 use starling_views::views::node_ref;
 use starling_wire::trust::{Action, GrantedLabels, KeyId, NodeRole};
 use starling_wire::{NodeId, Time};
@@ -33,7 +33,13 @@ pub(super) struct Snapshot {
     /// The cluster's wall-clock time.
     pub(super) date: Time,
     pub(super) roster: Arc<Roster>,
+    /// A time that the log shows to have passed.
+    pub(super) log_date: Time,
     pub(super) known: BTreeMap<NodeId, NodeStatus>,
+    /// The members that `nodes rm` has removed.
+    pub(super) removed: BTreeSet<NodeId>,
+    /// The members of which other nodes may keep a void restriction.
+    pub(super) contested: BTreeSet<NodeId>,
 }
 
 /// The nodes that are gone, and the live ones. After a restart a dead node is no longer in the view, but partitions,
@@ -84,7 +90,7 @@ fn labels(labels: &GrantedLabels) -> Vec<String> {
     labels.iter().map(text).collect()
 }
 
-fn token_id(key: &KeyId) -> String {
+pub(super) fn token_id(key: &KeyId) -> String {
     key.to_string().chars().take(TOKEN_ID_LEN).collect()
 }
 
@@ -94,6 +100,7 @@ impl Snapshot {
         let known = gone.into_iter().chain(live).filter_map(|node| {
             let id: NodeId = node.id.parse().ok()?;
             let member = gossip.member(&id);
+            let member = member.or_else(|| engine.missing_members().find(|it| it.node == id));
             let homes = engine.volumes().filter(|home| home.node == Some(id));
             let known = NodeStatus {
                 name: node.name,
@@ -103,7 +110,14 @@ impl Snapshot {
             };
             Some((id, known))
         });
+        let (log, members) = (
+            engine.trust_log(),
+            engine.roster().members().keys().copied(),
+        );
         Self {
+            log_date: log.date(),
+            removed: members.clone().filter(|it| gossip.is_removed(it)).collect(),
+            contested: members.filter(|it| log.is_contested(*it)).collect(),
             me: gossip.me(),
             date: engine.cluster_time(gossip.now()),
             roster: Arc::clone(engine.roster()),
@@ -148,6 +162,15 @@ impl Snapshot {
         }
     }
 
+    /// `connected`, `unreachable` or `removed`.
+    pub(super) fn presence(&self, node: &NodeId) -> &'static str {
+        match self.known.get(node) {
+            Some(known) if known.is_live => "connected",
+            _ if self.removed.contains(node) => "removed",
+            _ => "unreachable",
+        }
+    }
+
     fn member(&self, node: &NodeId) -> MemberView {
         let (listed, mut view) = (self.roster.member(node), MemberView::default());
         view.node = self.node(node);
@@ -155,6 +178,7 @@ impl Snapshot {
         view.role = self.roster.role(node).map(role);
         view.labels = listed.map(|it| labels(&it.labels)).unwrap_or_default();
         view.token = listed.and_then(|it| it.token.as_ref()).map(token_id);
+        view.presence = listed.map(|_| self.presence(node).to_owned());
         view
     }
 
@@ -163,7 +187,7 @@ impl Snapshot {
         view.id = token_id(key);
         view.state = match known.check(self.date) {
             Ok(()) => JoinTokenState::Valid,
-            Err(TrustError::TokenExpired) => JoinTokenState::Expired,
+            Err(TrustError::TokenExpired | TrustError::ClockBehind) => JoinTokenState::Expired,
             Err(TrustError::TokenUsedUp) => JoinTokenState::Used,
             Err(_) => JoinTokenState::Revoked,
         };
@@ -189,47 +213,29 @@ impl Snapshot {
         view.tokens = tokens.collect();
         view.has_recovery_key = self.roster.recovery_key().is_some();
         view.warnings = self.warnings();
+        view.unisolated = self.unisolated();
+        let advice = view
+            .unisolated
+            .iter()
+            .map(|it| TrustView::isolation_warning(it));
+        view.warnings.extend(advice);
         view
     }
 
-    fn warnings(&self) -> Vec<String> {
-        let (roster, mut warnings) = (&self.roster, Vec::new());
-        if roster.is_expelled(&self.me) {
-            return vec![
-                "this node was expelled; to join again, delete its node.key and use a new token"
-                    .into(),
-            ];
-        }
-        if roster.mode() == Mode::Enabled {
-            warnings.push(
-                "anyone who has the shared secret can still join as an admin; run `starling trust lock`".into(),
-            );
-        }
-        let members = roster.members().keys();
-        let admins: Vec<_> = members.filter(|node| roster.is_admin(node)).collect();
-        match admins[..] {
-            [] if roster.mode() == Mode::Locked => warnings.push(
-                "the cluster has no admin; run `starling trust grant NODE --role admin --recovery-key FILE`".into(),
-            ),
-            // A single node leaves nothing to recover.
-            [admin] if roster.recovery_key().is_none() && roster.members().len() > 1 => {
-                warnings.push(format!(
-                    "{} is the only admin, and the cluster cannot be changed if it is lost; run `starling recovery-key` there",
-                    self.node(admin).label()
-                ));
-            }
-            _ => {}
-        }
-        warnings.extend(roster.suspended().iter().map(|(node, suspended)| {
-            let cause = suspended.reason;
-            let (name, id) = (self.node(node), node.short());
-            format!(
-                "node {} is suspended because {cause}; run `starling trust confirm {id}` or `starling expel {id}`",
-                name.label()
-            )
-        }));
-        warnings.extend(roster.conflicts().iter().map(ToString::to_string));
-        warnings
+    /// The credentials that have neither been revoked nor expired.
+    pub(super) fn users(&self) -> impl Iterator<Item = &CredentialState> {
+        let all = self.roster.credentials().values();
+        all.filter(|it| {
+            !it.is_revoked && it.check_expiry(self.date) != Err(TrustError::TokenExpired)
+        })
+    }
+
+    /// The members that are known to run a version before `protocol`.
+    pub(super) fn below(&self, protocol: u32) -> impl Iterator<Item = NodeId> {
+        let old = self.known.iter().filter(move |(node, it)| {
+            (1..protocol).contains(&it.protocol) && self.roster.is_member(node)
+        });
+        old.map(|(node, _)| *node)
     }
 
     /// The result of an action that has been applied.
@@ -250,6 +256,12 @@ impl Snapshot {
                     let user = user.map(|it| it.credential.name.clone());
                     changed.credentials.extend(user);
                 }
+                let users = self.users().filter(|it| it.issuer == *node);
+                changed.added_users = users.map(|it| it.credential.name.clone()).collect();
+                changed.added_users.sort();
+                let members = roster.members().iter();
+                let admitted = members.filter(|(_, it)| it.admitted_by == *node);
+                changed.admitted_nodes = admitted.map(|(it, _)| self.node(it)).collect();
                 changed.warnings = self.after_expulsion(node);
             }
             Action::Lock => {
@@ -276,13 +288,19 @@ impl Snapshot {
                 "{} was an admin, with root access to all nodes; if it was misused while it was connected, rebuild the cluster",
                 name.label()
             ));
+            warnings.push(format!(
+                "changes of {} that this node has not received are void; repeat any removal of a node or user that it made while the two were apart",
+                name.label()
+            ));
         }
         let volumes = self.known.get(node).into_iter().flat_map(|it| &it.volumes);
         warnings.extend(volumes.map(|volume| {
             format!("volume {volume} was stored there; run `starling volume promote {volume}` if it has a copy, or else `starling volume forget {volume}`")
         }));
         let members = self.roster.members().keys();
-        let unreached = members.filter(|it| !self.known.get(it).is_some_and(|it| it.is_live));
+        let unreached = members.filter(|it| {
+            !self.removed.contains(it) && !self.known.get(it).is_some_and(|it| it.is_live)
+        });
         warnings.extend(unreached.map(|other| {
             let (other, name) = (self.node(other), name.label());
             format!(
