@@ -204,7 +204,10 @@ pub(crate) async fn trust(args: TrustArgs) -> Result<ExitCode, CliError> {
             let labels = Some(args.labels).filter(|labels| args.no_labels || !labels.is_empty());
             let changed = args.options.send(TrustChange::Grant { node, role, labels });
             let changed = changed.await?;
-            args.options.target.print(&changed, &granted(&changed))?;
+            let restored = changed.restored.iter();
+            let restored = restored.map(|it| crate::secrets::restored(it, crate::units::now_ms()));
+            let lines = Vec::from_iter([granted(&changed)].into_iter().chain(restored));
+            args.options.target.print(&changed, &lines.join("\n"))?;
         }
         TrustCommand::Confirm { node, target } => {
             let changed = target.send(TrustChange::Confirm { node }).await?;

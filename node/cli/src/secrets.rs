@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use data_encoding::BASE64;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
-use starling_api::{NodeRef, RemoveSecret, SecretView, SetSecret};
+use starling_api::{NodeRef, RemoveSecret, RestoredSecrets, SecretView, SetSecret};
 use starling_spec::secrets::{MAX_VALUE, TLS_PREFIX};
 
 use crate::connect::Connect;
@@ -167,7 +167,26 @@ async fn set(SetArgs { target, file }: SetArgs) -> Result<(), CliError> {
     };
     let (version, holders) = (stored.version.unwrap_or_default(), names(&stored.holders));
     let line = format!("{}@{version}  {state} {holders}", request.name);
-    Ok(output::line(&starling_api::text::plain(&line))?)
+    output::line(&starling_api::text::plain(&line))?;
+    if !stored.outdated_jobs.is_empty() {
+        let text = format!(
+            "note: these jobs keep an older value, also after `restart`: {}; \
+             update them with `starling apply`, or submit them again",
+            stored.outdated_jobs.join(", ")
+        );
+        output::note(&starling_api::text::plain(&text));
+    }
+    Ok(())
+}
+
+/// Describes the result of a recovery.
+pub(crate) fn restored(restored: &RestoredSecrets, now_ms: u64) -> String {
+    let backups = restored.backups.iter().map(|it| {
+        let age = units::ago(now_ms, it.signed_at_ms);
+        format!("; the backup of {} was signed {age} ago", it.node.label())
+    });
+    let count = output::count(restored.count as u64, "secret");
+    output::plain(&format!("restored {count}{}", String::from_iter(backups)))
 }
 
 fn names(nodes: &[NodeRef]) -> String {
@@ -204,7 +223,10 @@ fn table(secrets: &[SecretView], now_ms: u64, style: Style) -> String {
         let cells = [
             secret.qualified_name(),
             secret.version.clone(),
-            units::ago(now_ms, secret.created_at_ms),
+            match secret.created_at_ms {
+                0 => "-".to_owned(),
+                at_ms => units::ago(now_ms, at_ms),
+            },
             names(&secret.holders),
             secret.used_by.join(", "),
         ];

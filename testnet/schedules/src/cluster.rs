@@ -1,7 +1,8 @@
-//! A cluster of two to five admins and one worker, and its faults.
+//! A cluster of admins and workers, and its faults.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -10,7 +11,9 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha12Rng;
 use starling_engine::Command;
+use starling_engine::trust::TrustCommand;
 use starling_sim::sim::{Options, World};
+use starling_wire::trust::Action;
 use starling_wire::{JobSpec, NodeId, Restart, Time};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -39,7 +42,11 @@ pub fn service(name: &str, count: u32) -> JobSpec {
 pub struct Cluster<P> {
     pub world: World,
     pub admins: Vec<NodeId>,
+    /// The last of the workers.
     pub worker: NodeId,
+    pub workers: Vec<NodeId>,
+    /// The nodes that never start again.
+    lost: BTreeSet<NodeId>,
     rng: ChaCha12Rng,
     daemons: BTreeMap<NodeId, Daemon<P>>,
     network: Arc<Mutex<Network>>,
@@ -58,10 +65,21 @@ impl<P> Drop for Cluster<P> {
 }
 
 impl<P: Protocol> Cluster<P> {
-    /// Forms a cluster of nodes with these labels. `start` runs within the runtime of each daemon that starts.
+    /// Forms a cluster of two to five admins and one worker with these labels. `start` runs within the runtime of each
+    /// daemon that starts.
     pub fn new(seed: u64, labels: &[(&str, &str)], start: impl Fn(Node) -> P + 'static) -> Self {
+        Self::of(seed, (2..=5, 1), labels, start)
+    }
+
+    /// Like [`Self::new`], with other numbers of admins and workers.
+    pub fn of(
+        seed: u64,
+        (admins, workers): (RangeInclusive<usize>, usize),
+        labels: &[(&str, &str)],
+        start: impl Fn(Node) -> P + 'static,
+    ) -> Self {
         let mut rng = ChaCha12Rng::seed_from_u64(seed);
-        let mut options = Options::new(rng.random_range(3..=6));
+        let mut options = Options::new(rng.random_range(admins) + workers);
         for machine in &mut options.machines {
             let labels = labels
                 .iter()
@@ -70,8 +88,8 @@ impl<P: Protocol> Cluster<P> {
         }
         let mut world = World::new(seed, options);
         let mut admins = world.nodes();
-        let worker = admins.pop().unwrap();
-        world.lock(&admins, &[worker]);
+        let workers = admins.split_off(admins.len() - workers);
+        world.lock(&admins, &workers);
         assert!(world.run_until(Duration::from_secs(10), World::is_formed));
         // Syncs to a disk would take most of the time.
         let dir = TempDir::new_in("/dev/shm")
@@ -80,7 +98,9 @@ impl<P: Protocol> Cluster<P> {
         let mut cluster = Self {
             world,
             admins,
-            worker,
+            worker: *workers.last().unwrap(),
+            workers,
+            lost: BTreeSet::new(),
             rng,
             daemons: BTreeMap::new(),
             network: Arc::default(),
@@ -132,6 +152,17 @@ impl<P: Protocol> Cluster<P> {
     pub fn submit(&mut self, spec: JobSpec) {
         let node = self.any_admin();
         self.world.command(node, Command::Submit(Box::new(spec)));
+    }
+
+    /// Adds an entry to a node's membership log, signed by an admin or a recovery key.
+    pub fn change_log(&mut self, node: NodeId, signer: NodeId, action: Action) {
+        self.note("change the log on", (node, &action));
+        let (engine, now) = (self.world.engine(node).unwrap(), self.world.now());
+        let (mut log, signer) = (engine.trust_log().clone(), self.world.signer(signer));
+        let entry = log.append(&signer, engine.cluster_time(now), action);
+        let command = TrustCommand::Merge(vec![entry.unwrap()]);
+        self.world.trust(node, command).unwrap();
+        self.run_for(TICK);
     }
 
     /// Starts an operation in a daemon. A crash cancels it.
@@ -227,6 +258,12 @@ impl<P: Protocol> Cluster<P> {
         std::fs::rename(&dir, dir.with_extension(self.log.len().to_string())).unwrap();
     }
 
+    /// Cuts a node's power for good.
+    pub fn lose(&mut self, node: NodeId) {
+        self.crash(node, true);
+        self.lost.insert(node);
+    }
+
     fn heal(&mut self) {
         self.note("heal", ());
         self.world.heal();
@@ -259,8 +296,9 @@ impl<P: Protocol> Cluster<P> {
         }
     }
 
-    fn boot(&mut self, node: NodeId) {
-        if self.daemons.contains_key(&node) {
+    /// Starts a daemon, unless it runs or is lost.
+    pub fn boot(&mut self, node: NodeId) {
+        if self.daemons.contains_key(&node) || self.lost.contains(&node) {
             return;
         }
         if self.world.engine(node).is_none() {

@@ -124,6 +124,7 @@ impl<P: Protocol> Daemon<P> {
     /// Runs the daemon's tasks, and answers their reads of the engine.
     pub(crate) fn run_for(&mut self, length: Duration, world: &World) {
         let engine = world.engine(self.node.id).unwrap();
+        self.node.handle.trust().update_roster(engine);
         let drive = async {
             while let Some(request) = self.requests.recv().await {
                 match request {

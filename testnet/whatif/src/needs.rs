@@ -86,7 +86,16 @@ let remedy = "wait until `starling inspect` lists further owners, or add an admi
             let remedy = "make another node an admin with `starling trust grant NODE --role admin`";
             return Some((
                 Cause::Secret,
-                "no remaining admin stores one of its secrets".into(),
+                "no remaining admin or standby stores one of its secrets".into(),
+                remedy.into(),
+            ));
+        }
+        let mut candidates = self.candidates(job).peekable();
+        if candidates.peek().is_some() && candidates.all(|it| needs.ungranted_nodes.contains(it)) {
+            let remedy = "grant them with `starling trust grant NODE --label KEY=VALUE`";
+            return Some((
+                Cause::Secret,
+                "no remaining node has the granted labels that its secrets require".into(),
                 remedy.into(),
             ));
         }

@@ -468,6 +468,30 @@ fn a_task_that_lacks_a_secret_a_path_or_a_service_stays_down() {
 }
 
 #[test]
+fn a_secret_needs_a_remaining_standby_and_a_node_with_the_granted_labels() {
+    for (needs, recovers) in [
+        (
+            "secret_holders = [['a', 'b']], ungranted_nodes = ['c']",
+            true,
+        ),
+        ("secret_holders = [['a']], ungranted_nodes = ['c']", false),
+        (
+            "secret_holders = [['a', 'b']], ungranted_nodes = ['b', 'c']",
+            false,
+        ),
+    ] {
+        let job = with_needs(service("db", "a", ""), &format!("secrets = true, {needs}"));
+        let outcome = down(&[nodes(&[""; 3]), job], "a");
+        let causes = Vec::from_iter(outcome.down.iter().map(|it| it.cause));
+        assert_eq!(
+            causes,
+            Vec::from_iter((!recovers).then_some(Cause::Secret)),
+            "{needs}"
+        );
+    }
+}
+
+#[test]
 fn sleepers_schedules_and_retried_servers_need_their_node() {
     let pinned = "constraints = ['name=a']";
     let cluster = [

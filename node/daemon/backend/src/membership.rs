@@ -38,7 +38,7 @@ impl Cluster {
             }
             _ => Default::default(),
         };
-        let mut changed = self.members().change(change, recovery_key).await?;
+        let mut changed = self.change_with_secrets(change, recovery_key).await?;
         changed.exposed = exposed;
         jobs.report(&mut changed);
         Ok(changed)

@@ -77,8 +77,21 @@ impl Cluster {
                 .flat_map(|it| it.paths.clone())
                 .collect::<BTreeSet<_>>(),
         );
-        let (missing, secrets) =
-            tokio::join!(self.missing_on_all(&paths), self.local.secrets.list());
+        let (missing, secrets, standbys) = tokio::join!(
+            self.missing_on_all(&paths),
+            self.local.secrets.list(),
+            self.local.secrets.standbys()
+        );
+        let mut copies: BTreeMap<_, Vec<String>> = BTreeMap::new();
+        for (node, stored) in standbys? {
+            for (job, id) in stored {
+                let key = (
+                    job.to_string(),
+                    [id.project, id.name, id.version.to_string()],
+                );
+                copies.entry(key).or_default().push(node.to_string());
+            }
+        }
         let secrets = secrets.ok().filter(|it| it.silent.is_empty());
         let names: BTreeMap<_, _> = snapshot.nodes.iter().map(|it| (&it.id, &it.name)).collect();
         let name = |id: &String| names.get(id).copied().cloned();
@@ -102,14 +115,18 @@ impl Cluster {
                     .all(|it| nodes.contains(&it.node))
                     .then_some(nodes);
             }
+            needs.ungranted_nodes = own.ungranted.iter().filter_map(name).collect();
             if let Some(secrets) = secrets.as_ref().filter(|_| needs.secrets) {
                 let holders = |id: &[String; 3]| {
                     let same = secrets
                         .items
                         .iter()
                         .filter(|it| [&it.project, &it.name, &it.version] == id.each_ref());
-                    same.flat_map(|it| &it.holders)
-                        .filter_map(|it| name(&it.id))
+                    let admins = same.flat_map(|it| &it.holders).map(|it| &it.id);
+                    let standbys = copies.get(&(own.job.clone(), id.clone()));
+                    admins
+                        .chain(standbys.into_iter().flatten())
+                        .filter_map(name)
                         .collect()
                 };
                 needs.secret_holders = Some(own.secrets.iter().map(holders).collect());

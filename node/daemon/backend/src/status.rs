@@ -36,6 +36,9 @@ impl NodeService {
                 .into_iter()
                 .map(|(level, text)| (level, None, text)),
         );
+        if !self.secrets.may_serve_tls() {
+            found.host_without_key = self.ingress.uncertified_host();
+        }
         let notes = self.handle.notes();
         found
             .problems
@@ -76,11 +79,12 @@ impl Problems for Cluster {
                 .borrow()
                 .is_admin(&self.net.node());
             let request = call::Findings { declared };
-            let (nodes, jobs, volumes, trust, own, (others, _)) = futures::try_join!(
+            let (nodes, jobs, volumes, trust, secrets, own, (others, _)) = futures::try_join!(
                 self.nodes(),
                 self.jobs(),
                 self.volume_status(),
                 self.trust(),
+                self.local.secrets.status(),
                 self.local.findings(true),
                 self.ask_all(&request)
             )?;
@@ -101,6 +105,11 @@ impl Problems for Cluster {
             );
             parts.sort_by(|a, b| a.0.name.cmp(&b.0.name));
             let mut found = problems(&parts, &nodes.items, &jobs);
+            found.extend(crate::secrets::problems(
+                secrets,
+                &parts,
+                (&nodes.items, &jobs.items),
+            ));
             found.extend(
                 warnings
                     .into_iter()

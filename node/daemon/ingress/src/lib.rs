@@ -148,6 +148,12 @@ impl Ingress {
         ordered.map(|(host, one)| (host, one.validity.1)).collect()
     }
 
+    /// A published host for which this node has no certificate.
+    pub fn uncertified_host(&self) -> Option<String> {
+        let mut hosts = self.hosts().current().into_iter();
+        hosts.find(|host| self.certificates().find(host).is_none())
+    }
+
     /// The problems of the certificates of published hosts. `now` is in seconds since 1970.
     pub fn certificate_problems(&self, now: u64) -> Vec<(starling_api::HealthLevel, String)> {
         self.hosts()

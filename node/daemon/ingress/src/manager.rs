@@ -105,6 +105,12 @@ impl CertificateManager {
         loop {
             sleep(POLL_INTERVAL).await;
             self.read_own().await;
+            if !self.local.secrets.may_serve_tls() {
+                self.forget_where(|_, _| true);
+                self.fetched.clear();
+                self.warn_of_expiry(&BTreeSet::new()).await;
+                continue;
+            }
             let read_nodes = |engine: &Engine| {
                 let name = views::node_ref(engine, &engine.gossip().me()).name;
                 (name, ingress_nodes(engine), orderers(engine))
@@ -247,8 +253,13 @@ impl CertificateManager {
         let now = self.now();
         self.fetched
             .retain(|(host, node), _| hosts.contains(host) && nodes.contains(node));
+        self.forget_where(|host, it| !hosts.contains(host) && is_obsolete(it.validity, now));
+    }
+
+    /// Stops serving ordered certificates, and deletes their keys.
+    fn forget_where(&mut self, is_unwanted: impl Fn(&String, &Certificate) -> bool) {
         for (host, certificate) in self.ingress.certificates().ordered() {
-            if !hosts.contains(&host) && is_obsolete(certificate.validity, now) {
+            if is_unwanted(&host, &certificate) {
                 self.ingress.certificates().forget_ordered(&host);
                 self.dir.remove(&host);
                 if let Some(orders) = &mut self.orders {

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use starling_engine::ClaimProof;
 use starling_peer::secrets::{Entry, Recipient, SecretCall, SecretId};
 use starling_spec::SecretVersion;
-use starling_types::ids::Digest;
-use starling_types::ids::TaskId;
+use starling_types::ids::{Digest, JobId, NodeId, TaskId};
+use starling_types::sign::Signature;
 
 use crate::Sealed;
 use crate::manage::Use;
+use crate::recovery::{Inventory, Signed};
+use crate::standby::Wanted;
 
 starling_peer::calls! {
     SecretCall:
@@ -22,4 +24,15 @@ starling_peer::calls! {
     pub(crate) Certificate(id: SecretId, to: Recipient) -> Sealed;
     pub(crate) Uses -> BTreeSet<Use>;
     pub(crate) Waiting(task: TaskId) -> Option<String>;
+    pub(crate) IsUnfinished(job: JobId) -> Option<bool>;
+    pub(crate) Removed(ids: Vec<SecretId>) -> Vec<SecretId>;
+    pub(crate) Standby -> BTreeSet<Wanted>;
+    pub(crate) Relayed(node: NodeId) -> Vec<SecretId>;
+    pub(crate) BackUp(state: Digest) -> Vec<Signed>;
+    pub(crate) Manifest -> Signed;
+    pub(crate) Backup(alias: Digest) -> Signed;
+    pub(crate) BackedUp -> BTreeSet<Digest>;
+    pub(crate) Backups -> Inventory;
+    pub(crate) StoredBackup(alias: Digest) -> Signed;
+    pub(crate) HandOver(entries: Vec<Entry>, signature: Signature) -> Vec<Entry>;
 }

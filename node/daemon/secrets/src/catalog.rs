@@ -19,7 +19,7 @@ use crate::seal::{Value, label};
 use crate::{Sealed, SealingKey, SecretError, lock};
 
 /// Maximum number of entries. At the limit, the oldest removed entry is forgotten.
-const MAX_ENTRIES: usize = 8_192;
+pub(crate) const MAX_ENTRIES: usize = 8_192;
 /// Maximum size of a file, in bytes.
 pub(crate) const MAX_FILE: usize = 2 * MAX_VALUE;
 
@@ -213,11 +213,8 @@ pub(crate) mod tests {
 
     pub(crate) fn entry(name: &str, number: u32) -> Entry {
         Entry {
-            id: id(name, number),
             created_at_ms: 1,
-            from_file: false,
-            is_removed: false,
-            exposed: [].into(),
+            ..Entry::new(id(name, number))
         }
     }
 

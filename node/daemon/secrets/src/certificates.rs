@@ -8,22 +8,16 @@ use starling_spec::secrets::TLS_PREFIX;
 use starling_types::ids::NodeId;
 use zeroize::Zeroizing;
 
-use crate::Secrets;
-use crate::call;
 use crate::holders::{HOLDERS, rank};
+use crate::order::History;
+use crate::survey::learn;
+use crate::{INGRESS_GRANT, Secrets, call};
 
 /// The latest version of a TLS secret.
 pub struct TlsSecret {
     pub id: SecretId,
     /// The private key and the certificates.
     pub pem: Zeroizing<Vec<u8>>,
-}
-
-/// The latest version of each secret that is not removed.
-fn latest(entries: &BTreeMap<SecretId, Entry>) -> Vec<&Entry> {
-    let live = entries.values().filter(|entry| !entry.is_removed);
-    let by_name = live.map(|entry| ((&entry.id.project, &entry.id.name), entry));
-    by_name.collect::<BTreeMap<_, _>>().into_values().collect()
 }
 
 impl Secrets {
@@ -37,10 +31,13 @@ impl Secrets {
         let own = self.0.certificates.entries(|_| true);
         let mut known: BTreeMap<SecretId, Entry> = BTreeMap::new();
         for entry in own.iter().chain(answers.iter().flat_map(|(_, it)| it)) {
-            let merged = known.entry(entry.id.clone());
-            merged.or_insert_with(|| entry.clone()).merge(entry);
+            learn(&mut known, entry);
         }
-        let latest = latest(&known);
+        let latest = Vec::from_iter(
+            History::each(known.values())
+                .iter()
+                .filter_map(History::latest),
+        );
         for entry in &latest {
             let has_it =
                 |(_, theirs): &&(NodeId, Vec<Entry>)| theirs.iter().any(|it| it.id == entry.id);
@@ -54,7 +51,7 @@ impl Secrets {
         }
         for Entry { id, .. } in own {
             let is_successor = |new: &&Entry| {
-                (&new.id.project, &new.id.name) == (&id.project, &id.name)
+                new.id.is_same_secret(&id)
                     && new.id != id
                     && self.0.certificates.entry(&new.id).is_some()
             };
@@ -63,7 +60,36 @@ impl Secrets {
                     .await?;
             }
         }
+        // The grant may have ended while a value was on its way.
+        self.delete_ungranted().await?;
         Ok(self.0.certificates.changes())
+    }
+
+    /// Whether this node may have TLS keys.
+    pub fn may_serve_tls(&self) -> bool {
+        self.roster().granted(&self.0.node.me, INGRESS_GRANT)
+    }
+
+    async fn delete_ungranted(&self) -> Result<(), ApiError> {
+        let is_granted = self.may_serve_tls();
+        for Entry { id, .. } in self.0.certificates.entries(|_| !is_granted) {
+            self.blocking(move |shared| shared.certificates.drop_if(&id, |_| true))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the TLS secrets when the grant ends, also if the node no longer runs an ingress. Never returns.
+    pub(crate) async fn follow_ingress_grant(&self) {
+        let mut roster = self.0.node.handle.roster();
+        loop {
+            if let Err(error) = self.delete_ungranted().await {
+                tracing::warn!(%error, "cannot delete a TLS secret");
+            }
+            if roster.changed().await.is_err() {
+                return;
+            }
+        }
     }
 
     async fn fetch_certificate(&self, holder: NodeId, entry: &Entry) -> Result<(), ApiError> {

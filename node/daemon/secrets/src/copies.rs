@@ -23,6 +23,8 @@ const RETENTION: Duration = Duration::from_secs(600);
 pub(crate) enum Need {
     /// The job has a task here.
     Hosted,
+    /// This node is a standby for the job.
+    Standby,
     /// The job has finished.
     Finished,
     Unknown,
@@ -30,7 +32,8 @@ pub(crate) enum Need {
 
 struct Usage {
     at: Instant,
-    /// Whether a task of the job was stopped on request since the last start.
+    /// Whether no further attempt is expected: since the last start, a task of the job was stopped on request, or this
+    /// node was only a standby.
     is_stopped: bool,
 }
 
@@ -64,27 +67,38 @@ impl Copies {
         lock(&self.jobs).insert(job, usage);
     }
 
-    /// Decrypts a copy. Blocks.
+    /// Decrypts a copy for a task that starts. Blocks.
     pub(crate) fn value(&self, job: JobId, id: &SecretId) -> Option<Value> {
         self.touch(job);
+        self.read(job, id)
+    }
+
+    /// Decrypts a copy. Blocks.
+    pub(crate) fn read(&self, job: JobId, id: &SecretId) -> Option<Value> {
         let bytes = fs::read(self.dir.join(job.to_string()).join(file_name(id))).ok()?;
         let sealed = codec::decode_shared(&bytes, MAX_FILE).ok()?;
         self.key.open(&label(id), &sealed).ok()
     }
 
-    /// Stores a copy durably. Blocks.
+    /// Stores a copy durably if it opens, and returns its value. Blocks.
     pub(crate) fn store(
         &self,
         job: JobId,
         id: &SecretId,
         value: &Sealed,
-    ) -> Result<(), SecretError> {
+    ) -> Result<Value, SecretError> {
+        let clear = self.key.open(&label(id), value)?;
         let dir = self.dir.join(job.to_string());
         open_dir(&dir)?;
         write_secret(&dir.join(file_name(id)), &codec::encode(value))?;
         self.touch(job);
         let synced = fs::File::open(&self.dir).and_then(|dir| dir.sync_all());
-        synced.map_err(SecretError::io(&self.dir))
+        synced.map(|()| clear).map_err(SecretError::io(&self.dir))
+    }
+
+    /// Deletes a copy, if it exists. Blocks.
+    pub(crate) fn remove(&self, job: JobId, id: &SecretId) {
+        let _ = fs::remove_file(self.dir.join(job.to_string()).join(file_name(id)));
     }
 
     pub(crate) fn jobs(&self) -> Vec<JobId> {
@@ -104,8 +118,9 @@ impl Copies {
         let Some(usage) = jobs.get_mut(&job).filter(|usage| usage.at <= now) else {
             return;
         };
-        if need == Need::Hosted {
+        if matches!(need, Need::Hosted | Need::Standby) {
             usage.at = now;
+            usage.is_stopped |= need == Need::Standby;
         } else if need == Need::Finished || usage.is_stopped || usage.at + RETENTION < now {
             jobs.remove(&job);
             drop(jobs);
@@ -131,6 +146,7 @@ mod tests {
         let sealed = Sealed::new(key.public(), &label(&db), b"hunter2").unwrap();
         for (need, is_stopped, delay, remains) in [
             (Need::Hosted, true, 2 * RETENTION, true),
+            (Need::Standby, true, 2 * RETENTION, true),
             (Need::Unknown, false, RETENTION / 2, true),
             (Need::Unknown, false, 2 * RETENTION, false),
             (Need::Unknown, true, Duration::ZERO, false),

@@ -17,6 +17,12 @@ pub enum SecretError {
     Write(#[from] IdentityError),
     #[error("the sealed value is damaged, or was sealed to another node key")]
     Unsealable,
+    #[error("it is damaged, or no admin has signed it")]
+    Forged,
+    #[error("it is sealed to an earlier recovery key")]
+    OtherRecoveryKey,
+    #[error("{0} did not take all restored secrets")]
+    Handover(String),
     #[error("the node does not store version {} of the secret {}", .0.version, .0)]
     Missing(SecretId),
     #[error("version {} of the secret {} was removed; store a value and submit the job again", .0.version, .0)]

@@ -1,7 +1,7 @@
 //! The rules that decide which nodes store a secret, and which versions remain. They are pure functions.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use starling_peer::secrets::{Entry, SecretId};
 use starling_spec::SecretVersion;
@@ -54,9 +54,9 @@ pub(crate) fn may_drop(
     !holders.is_empty() && !holders.contains(&me) && holders.iter().all(has_it)
 }
 
-/// The versions of a secret that are too old to remain.
+/// The versions of a secret that are too old to remain. `versions` lists the oldest first.
 pub(crate) fn obsolete(
-    versions: &BTreeSet<SecretVersion>,
+    versions: &[SecretVersion],
     is_used: impl Fn(SecretVersion) -> bool,
 ) -> Vec<SecretVersion> {
     let old = versions.iter().rev().skip(RETAINED_VERSIONS).copied();
@@ -65,6 +65,8 @@ pub(crate) fn obsolete(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -120,7 +122,7 @@ mod tests {
     #[test]
     fn old_versions_remain_only_while_a_job_uses_them() {
         let version = |number| SecretVersion::new(number, 0);
-        let versions = (1..=13).map(version).collect();
+        let versions = Vec::from_iter((1..=13).map(version));
         let removed = obsolete(&versions, |it| it.number == 2);
         assert_eq!(removed, [version(3), version(1)]);
     }

@@ -1,11 +1,11 @@
 //! Obtains the secrets of the tasks that start on this node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use starling_api::{ApiError, codes};
-use starling_engine::Engine;
+use starling_engine::{ClaimProof, Engine};
 use starling_exec::Launch;
 use starling_peer::secrets::SecretId;
 use starling_spec::{JobSpec, SecretRef};
@@ -16,7 +16,8 @@ use tokio::time::sleep;
 use crate::call;
 use crate::copies::Need;
 use crate::holders::rank;
-use crate::seal::{Value, label};
+use crate::seal::Value;
+use crate::standby::keeps;
 use crate::{Key, Sealed, Secrets, lock};
 
 /// Number of admins that are asked for a value. Those after the holders may store it until a repair has finished.
@@ -126,7 +127,7 @@ impl Secrets {
         }
         let mut delay = RETRY_DELAY.first;
         let sealed = loop {
-            let error = match self.request(task, id).await {
+            let error = match self.request(task.job, id, Engine::claim_proof).await {
                 Ok(sealed) => break sealed,
                 Err(error) if is_final(&error) => return Err(error),
                 Err(error) => error,
@@ -140,18 +141,19 @@ impl Secrets {
             delay = RETRY_DELAY.after(delay);
         };
         let id = id.clone();
-        self.blocking(move |shared| {
-            let value = shared.node.key.open(&label(&id), &sealed)?;
-            shared.copies.store(task.job, &id, &sealed)?;
-            Ok(value)
-        })
-        .await
+        self.blocking(move |shared| shared.copies.store(task.job, &id, &sealed))
+            .await
     }
 
-    /// Asks the admins for a value in turn.
-    pub(crate) async fn request(&self, task: TaskId, id: &SecretId) -> Result<Sealed, ApiError> {
-        let proof = self.0.node.handle.read(move |it| it.claim_proof(task.job));
-        let proof = proof.await?.ok_or_else(|| {
+    /// Asks the admins for a value in turn, and then the job's standbys.
+    pub(crate) async fn request(
+        &self,
+        job: JobId,
+        id: &SecretId,
+        prove: fn(&Engine, JobId) -> Option<ClaimProof>,
+    ) -> Result<Sealed, ApiError> {
+        let read = move |engine: &Engine| Some((prove(engine, job)?, standbys(engine, job)));
+        let (proof, standbys) = self.0.node.handle.read(read).await?.ok_or_else(|| {
             ApiError::new(
                 codes::UNAVAILABLE,
                 "the node has no proof of the task's placement yet",
@@ -163,14 +165,20 @@ impl Secrets {
         if self.0.catalog.entry(id).is_some() && !admins.contains(&self.0.node.me) {
             admins.push(self.0.node.me);
         }
-        let text = "no admin node that stores it is reachable";
+        let text = "no admin node or standby that stores it is reachable";
         let mut failure = ApiError::new(codes::UNAVAILABLE, text);
-        for admin in admins {
-            match self.ask(admin, &call).await {
+        let first_standby = admins.len();
+        for (at, node) in admins.into_iter().chain(standbys).enumerate() {
+            if at == first_standby && is_final(&failure) {
+                break;
+            }
+            match self.ask(node, &call).await {
                 Ok(sealed) => return Ok(sealed),
                 // Another holder may not know of the removal yet.
-                Err(error) if error.code == codes::GONE => return Err(error),
+                Err(error) if error.code == codes::GONE && at < first_standby => return Err(error),
                 Err(error) if [codes::NOT_FOUND, codes::UNAVAILABLE].contains(&&*error.code) => {}
+                // Only an admin's refusal is final, so that one worker cannot make another's tasks fail.
+                Err(error) if at >= first_standby => failure.message = error.message,
                 Err(error) if !is_final(&failure) => failure = error,
                 Err(_) => {}
             }
@@ -205,10 +213,29 @@ fn is_final(error: &ApiError) -> bool {
     [codes::GONE, codes::FORBIDDEN].contains(&&*error.code)
 }
 
+/// The live workers that own a job or its schedule, as far as this node knows, beginning with this node.
+fn standbys(engine: &Engine, job: JobId) -> Vec<NodeId> {
+    let (gossip, hosted) = (engine.gossip(), engine.hosted().find(|it| it.job == job));
+    let schedule = hosted.as_ref().and_then(|it| it.spec?.run_of);
+    let records = [job].into_iter().chain(schedule.map(|run| run.job));
+    let records = records.filter_map(|id| engine.job(id));
+    let owners = records
+        .flat_map(|it| &it.owners)
+        .chain(hosted.iter().flat_map(|it| it.owners));
+    let mut nodes = Vec::from_iter(BTreeSet::from_iter(owners.copied()));
+    nodes.retain(|node| {
+        let is_live = *node == gossip.me() || gossip.state(node).is_some_and(|it| it.is_live());
+        is_live && !engine.roster().is_admin(node)
+    });
+    nodes.sort_by_key(|node| *node != gossip.me());
+    nodes
+}
+
 fn needs(engine: &Engine, jobs: Vec<JobId>) -> BTreeMap<JobId, Need> {
-    let need = |job| match engine.job(job).is_some_and(|job| job.state.is_over()) {
-        true => (job, Need::Finished),
-        false => (job, Need::Unknown),
+    let need = |job| match engine.job(job) {
+        Some(record) if record.state.is_over() => (job, Need::Finished),
+        Some(record) if keeps(engine, record) => (job, Need::Standby),
+        _ => (job, Need::Unknown),
     };
     let mut needs: BTreeMap<_, _> = jobs.into_iter().map(need).collect();
     for hosted in engine.hosted() {

@@ -4,7 +4,9 @@
 //!   API ── manage ──▶ catalog of an admin ◀── repair ──▶ catalogs of the other holders (holders: the rule)
 //!                        │ serve, release: checks the claim and the granted labels
 //!                        ├──▶ host ── copies (sealed, on disk) ── tmpfs (clear) ──▶ task
-//!                        └──▶ certificates (sealed, on disk) ──▶ ingress
+//!                        ├──▶ standby (a worker that owns the job) ── copies ── release ──▶ host
+//!                        ├──▶ certificates (sealed, on disk) ──▶ ingress
+//!                        └──▶ recovery: backups on workers, sealed to the recovery key
 //! ```
 //!
 //! The engine knows only the names and versions in a job's spec.
@@ -23,13 +25,18 @@ mod error;
 mod holders;
 mod host;
 mod manage;
+mod order;
+mod recovery;
 mod release;
 mod repair;
+mod report;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod schedules;
 mod seal;
 mod serve;
+mod standby;
+mod survey;
 mod tmpfs;
 
 use std::collections::BTreeSet;
@@ -38,24 +45,27 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::StreamExt;
 use serde::de::DeserializeOwned;
-use starling_api::ApiError;
+use starling_api::{ApiError, NodeRef};
 use starling_engine::Engine;
 use starling_local::clock::Clock;
 use starling_local::handle::Handle;
 use starling_peer::Peers;
 use starling_peer::call::Call;
-use starling_peer::secrets::SecretCall;
+use starling_peer::secrets::{SecretCall, SecretId};
 use starling_placement::Capability;
 use starling_spec::Epoch;
 use starling_trust::audit::Audit;
 pub use starling_trust::members::INGRESS_GRANT;
 use starling_types::codec;
 use starling_types::ids::{NodeId, TaskId};
+use starling_views::views::node_ref;
 
 use catalog::Catalog;
 pub use certificates::TlsSecret;
 use copies::Copies;
 pub use error::SecretError;
+pub use recovery::Restored;
+pub use report::SecretsStatus;
 pub use seal::{Sealed, SealingKey};
 use tmpfs::Tmpfs;
 
@@ -87,6 +97,11 @@ struct Shared {
     /// The TLS keys that this node serves as an ingress.
     certificates: Catalog,
     copies: Copies,
+    /// The nodes to which this one has released values as a standby. The entries have no values.
+    relayed: Catalog,
+    /// The versions that this standby knows to be removed.
+    withdrawn: Mutex<BTreeSet<SecretId>>,
+    backups: recovery::Store,
     tmpfs: Tmpfs,
     waits: host::Waits,
     /// Held while a version is created, so that this node never uses a number twice.
@@ -101,6 +116,9 @@ impl Secrets {
             catalog: Catalog::open(&dir.join("held"), node.key.clone())?,
             certificates: Catalog::open(&dir.join("certificates"), node.key.clone())?,
             copies: Copies::open(&dir.join("jobs"), node.key.clone())?,
+            relayed: Catalog::open(&dir.join("relayed"), node.key.clone())?,
+            withdrawn: Mutex::default(),
+            backups: recovery::Store::open(&dir.join("backups"))?,
             tmpfs: Tmpfs::open(tmpfs::candidates(), data_dir, held),
             waits: host::Waits::default(),
             numbering: tokio::sync::Mutex::default(),
@@ -108,9 +126,17 @@ impl Secrets {
         })))
     }
 
-    /// Keeps each value on its holders, and deletes the copies of jobs that have ended. Never returns.
+    /// Keeps each value on its holders, standbys and keepers, and deletes the copies that are not needed. Never returns.
     pub async fn maintain(self) {
-        tokio::join!(self.keep_repaired(), self.expire_copies());
+        tokio::join!(
+            self.keep_repaired(),
+            self.keep_backed_up(),
+            self.refresh_backups(),
+            self.adopt_on_promotion(),
+            self.stand_by(),
+            self.expire_copies(),
+            self.follow_ingress_grant(),
+        );
     }
 
     /// The live nodes that support secrets, including this one.
@@ -132,6 +158,36 @@ impl Secrets {
         let (mut nodes, roster) = (self.nodes().await?, self.roster());
         nodes.retain(|node| roster.is_admin(node));
         Ok(nodes)
+    }
+
+    async fn workers(&self) -> Result<Vec<NodeId>, ApiError> {
+        let (mut nodes, roster) = (self.nodes().await?, self.roster());
+        nodes.retain(|node| roster.is_member(node) && !roster.is_admin(node));
+        Ok(nodes)
+    }
+
+    fn is_admin(&self) -> bool {
+        self.roster().is_admin(&self.0.node.me)
+    }
+
+    /// The cluster's time, in milliseconds since 1970.
+    async fn cluster_time_ms(&self) -> Result<u64, ApiError> {
+        let read = |engine: &Engine| engine.cluster_time(engine.gossip().now());
+        Ok(self.0.node.handle.read(read).await?.as_millis())
+    }
+
+    /// Describes nodes, sorted by name.
+    async fn names(&self, nodes: Vec<NodeId>) -> Result<Vec<NodeRef>, ApiError> {
+        let read =
+            move |engine: &Engine| Vec::from_iter(nodes.iter().map(|it| node_ref(engine, it)));
+        let mut names = self.0.node.handle.read(read).await?;
+        names.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(names)
+    }
+
+    async fn name_of(&self, node: NodeId) -> String {
+        let name = self.0.node.handle.read(move |it| node_ref(it, &node)).await;
+        name.map_or_else(|_| node.short(), |it| it.label().to_owned())
     }
 
     fn roster(&self) -> Arc<starling_engine::trust::Roster> {

@@ -1,22 +1,23 @@
 //! The operations of users, which any admin node performs for the whole cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 use starling_api::{
-    Answer, ApiError, NodeRef, RemoveSecret, SecretStored, SecretView, SetSecret, clipped, codes,
+    Answer, ApiError, RemoveSecret, SecretStored, SecretView, SetSecret, clipped, codes,
 };
 use starling_engine::Engine;
 use starling_peer::secrets::{Entry, SecretId};
 use starling_spec::secrets::{MAX_NAME, MAX_VALUE, TLS_PREFIX, is_name};
 use starling_spec::{JobSpec, SecretVersion};
 use starling_types::ids::{Digest, NodeId};
-use starling_views::views::node_ref;
 
 use crate::call;
 use crate::holders::obsolete;
+use crate::order::History;
 use crate::seal::{Value, label};
+use crate::survey::Survey;
 use crate::{Sealed, Secrets, random};
 
 /// A job's reference to a version.
@@ -54,36 +55,6 @@ pub(crate) fn uses(engine: &Engine) -> BTreeSet<Use> {
     all.chain(declared).collect()
 }
 
-/// The merged entries of the admins that responded.
-#[derive(Default)]
-struct Survey {
-    admins: Vec<NodeId>,
-    silent: Vec<NodeId>,
-    /// Each entry with the nodes that store its value.
-    entries: BTreeMap<SecretId, (Entry, Vec<NodeId>)>,
-}
-
-impl Survey {
-    /// The versions of a secret, oldest first, including the removed ones.
-    fn all<'a>(
-        &'a self,
-        project: &'a str,
-        name: &'a str,
-    ) -> impl DoubleEndedIterator<Item = &'a (Entry, Vec<NodeId>)> {
-        let entries = self.entries.values();
-        entries.filter(move |(entry, _)| entry.id.project == project && entry.id.name == name)
-    }
-
-    /// The versions of a secret that are not removed, oldest first.
-    fn live<'a>(
-        &'a self,
-        project: &'a str,
-        name: &'a str,
-    ) -> impl DoubleEndedIterator<Item = &'a (Entry, Vec<NodeId>)> {
-        self.all(project, name).filter(|(it, _)| !it.is_removed)
-    }
-}
-
 fn unknown(project: &str, name: &str) -> ApiError {
     let (name, flag) = match project {
         "" => (clipped(name), String::new()),
@@ -93,6 +64,12 @@ fn unknown(project: &str, name: &str) -> ApiError {
     ApiError::new(codes::NOT_FOUND, text).with_remedy(format!(
         "store it with `starling secret set {name}{flag}`; `starling secret ls --all` lists the versions"
     ))
+}
+
+/// Whether an older version with the value will do. The jobs of a file name their versions, but an ingress serves the
+/// latest one.
+fn reuses_any_version(request: &SetSecret) -> bool {
+    request.from_file && !request.name.starts_with(TLS_PREFIX)
 }
 
 /// Validates a request, and decodes its value.
@@ -123,29 +100,6 @@ fn value_of(request: &SetSecret) -> Result<Value, ApiError> {
 }
 
 impl Secrets {
-    async fn survey(&self, project: Option<&str>) -> Result<Survey, ApiError> {
-        if !self.roster().is_admin(&self.0.node.me) {
-            let error = ApiError::new(codes::FORBIDDEN, "a worker node cannot manage secrets");
-            return Err(error.with_remedy("send the request to an admin node"));
-        }
-        let (admins, call) = (self.admins().await?, call::List(project.map(Into::into)));
-        let (answers, silent) = self.ask_each(admins.clone(), &call).await;
-        let mut survey = Survey {
-            admins,
-            silent,
-            ..Survey::default()
-        };
-        for (node, entries) in answers {
-            for entry in entries {
-                let known = survey.entries.entry(entry.id.clone());
-                let (known, holders) = known.or_insert_with(|| (entry.clone(), Vec::new()));
-                known.merge(&entry);
-                holders.extend((!entry.is_removed).then_some(node));
-            }
-        }
-        Ok(survey)
-    }
-
     /// The references of all jobs, and whether every node responded.
     async fn all_uses(&self) -> Result<(BTreeSet<Use>, bool), ApiError> {
         let nodes = self.nodes().await?;
@@ -154,44 +108,30 @@ impl Secrets {
         Ok((uses.collect(), silent.is_empty()))
     }
 
-    async fn names(&self, nodes: Vec<NodeId>) -> Result<Vec<NodeRef>, ApiError> {
-        let read =
-            move |engine: &Engine| Vec::from_iter(nodes.iter().map(|it| node_ref(engine, it)));
-        let mut names = self.0.node.handle.read(read).await?;
-        names.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(names)
-    }
-
-    /// Describes the versions that `is_wanted` accepts and that are not removed.
+    /// Describes the versions that `is_wanted` accepts and that are not removed, each secret's oldest first.
     async fn views(
         &self,
         survey: &Survey,
         is_wanted: impl Fn(&Entry) -> bool,
     ) -> Result<Answer<SecretView>, ApiError> {
-        let live = survey.entries.values().filter(|(it, _)| !it.is_removed);
-        let live: Vec<_> = live.collect();
-        let uses = match live.is_empty() {
+        let uses = match survey.entries.values().all(|it| it.is_removed) {
             true => BTreeSet::new(),
             false => self.all_uses().await?.0,
         };
         let mut answer = Answer::complete(Vec::new());
         answer.silent = self.names(survey.silent.clone()).await?;
-        for (at, (entry, holders)) in live.iter().enumerate() {
-            if !is_wanted(entry) {
-                continue;
+        for history in History::each(survey.entries.values()) {
+            for entry in Vec::from_iter(history.live().filter(|it| is_wanted(it))) {
+                let (id, mut view) = (&entry.id, SecretView::default());
+                (view.project, view.name) = (id.project.clone(), id.name.clone());
+                view.version = id.version.to_string();
+                view.latest = history.latest() == Some(entry);
+                (view.created_at_ms, view.from_file) = (entry.created_at_ms, entry.from_file);
+                view.holders = self.names(survey.holders(id).to_vec()).await?;
+                let users = uses.iter().filter(|it| it.is_active && it.id == *id);
+                view.used_by = users.map(|it| it.job.clone()).collect();
+                answer.items.push(view);
             }
-            let (id, mut view) = (&entry.id, SecretView::default());
-            (view.project, view.name) = (id.project.clone(), id.name.clone());
-            view.version = id.version.to_string();
-            let next = live
-                .get(at + 1)
-                .map(|(it, _)| (&it.id.project, &it.id.name));
-            view.latest = next != Some((&id.project, &id.name));
-            (view.created_at_ms, view.from_file) = (entry.created_at_ms, entry.from_file);
-            view.holders = self.names(holders.clone()).await?;
-            let users = uses.iter().filter(|it| it.is_active && it.id == *id);
-            view.used_by = users.map(|it| it.job.clone()).collect();
-            answer.items.push(view);
         }
         Ok(answer)
     }
@@ -206,47 +146,79 @@ impl Secrets {
         let (value, project, name) = (value_of(&request)?, &request.project, &request.name);
         let _numbering = self.0.numbering.lock().await;
         let survey = self.survey(Some(project)).await?;
-        let mut stored = SecretStored::default();
-        if let Some((entry, holders)) = self.find_equal(&survey, &request, &value).await? {
-            stored.version = Some(entry.id.version.to_string());
-            stored.holders = self.names(holders).await?;
-            return Ok(stored);
-        }
-        stored.changed = true;
-        if request.dry_run {
-            return Ok(stored);
-        }
-        let last = survey.all(project, name).next_back();
-        let number = last.map_or(1, |(it, _)| it.id.version.number.saturating_add(1));
-        let (me, clock) = (self.0.node.me, self.0.node.clock);
-        let entry = Entry {
-            id: SecretId {
-                project: project.clone(),
-                name: name.clone(),
-                version: SecretVersion::new(number, u32::from_le_bytes(random()?)),
-            },
-            created_at_ms: clock.dates().millis(clock.now()),
-            from_file: request.from_file,
-            is_removed: false,
-            exposed: [me].into(),
+        let (history, mut stored) = (survey.history(project, name), SecretStored::default());
+        let equal = self.find_equal(&survey, &request, &value).await?;
+        stored.changed = equal.is_none();
+        let order = Some(history.next_order(self.cluster_time_ms().await?));
+        let (id, holders) = match equal {
+            Some(mut entry) => {
+                if !request.dry_run && !reuses_any_version(&request) {
+                    entry.order = order;
+                    self.confirm(&survey, &entry).await;
+                }
+                (entry.id.clone(), survey.holders(&entry.id).to_vec())
+            }
+            None if request.dry_run => return Ok(stored),
+            None => {
+                let clock = self.0.node.clock;
+                let id = SecretId {
+                    project: project.clone(),
+                    name: name.clone(),
+                    version: SecretVersion::new(
+                        history.next_number(),
+                        u32::from_le_bytes(random()?),
+                    ),
+                };
+                let entry = Entry {
+                    created_at_ms: clock.dates().millis(clock.now()),
+                    from_file: request.from_file,
+                    exposed: [self.0.node.me].into(),
+                    order,
+                    ..Entry::new(id.clone())
+                };
+                (id, self.add(&survey, entry, &value).await?)
+            }
         };
-        let sealed = Sealed::new(self.0.node.key.public(), &label(&entry.id), &value)?;
+        stored.version = Some(id.version.to_string());
+        stored.holders = self.names(holders).await?;
+        // `apply` updates the jobs of its file itself.
+        if !request.from_file && history.live().any(|it| it.id != id) {
+            let uses = self.all_uses().await?.0.into_iter();
+            let outdated =
+                uses.filter(|it| it.is_active && it.id.is_same_secret(&id) && it.id != id);
+            stored.outdated_jobs = Vec::from_iter(BTreeSet::from_iter(outdated.map(|it| it.job)));
+        }
+        Ok(stored)
+    }
+
+    /// Stores a new version, and returns the nodes that have it.
+    async fn add(
+        &self,
+        survey: &Survey,
+        entry: Entry,
+        value: &[u8],
+    ) -> Result<Vec<NodeId>, ApiError> {
+        let sealed = Sealed::new(self.0.node.key.public(), &label(&entry.id), value)?;
         let (id, own) = (entry.id.clone(), entry.clone());
         self.blocking(move |shared| shared.catalog.merge(&own, Some(sealed)))
             .await?;
+        self.back_up().await;
         let mut confirmed = self.repair(&[entry], &survey.admins).await;
-        let mut holders: BTreeSet<_> = confirmed
-            .remove(&id)
-            .unwrap_or_default()
-            .into_keys()
-            .collect();
-        holders.extend(self.0.catalog.entry(&id).map(|_| me));
-        stored.version = Some(id.version.to_string());
-        stored.holders = self.names(holders.into_iter().collect()).await?;
-        if let Err(error) = self.prune(&survey, &id).await {
+        let mut holders =
+            BTreeSet::from_iter(confirmed.remove(&id).unwrap_or_default().into_keys());
+        holders.extend(self.0.catalog.entry(&id).map(|_| self.0.node.me));
+        if let Err(error) = self.prune(survey, &id).await {
             tracing::warn!(secret = %id, %error, "cannot remove old versions of a secret");
         }
-        Ok(stored)
+        Ok(holders.into_iter().collect())
+    }
+
+    /// Gives the holders the new order of a value that was stored again, so that it wins like a new version.
+    async fn confirm(&self, survey: &Survey, entry: &Entry) {
+        let holders = survey.holders(&entry.id).to_vec();
+        self.ask_each(holders, &call::Offer(vec![entry.clone()]))
+            .await;
+        self.back_up().await;
     }
 
     /// The version that makes a new one unnecessary. Only its holders see a hash of the value, with a random key.
@@ -255,12 +227,16 @@ impl Secrets {
         survey: &Survey,
         request: &SetSecret,
         value: &[u8],
-    ) -> Result<Option<(Entry, Vec<NodeId>)>, ApiError> {
-        // Jobs name their versions, but an ingress serves the latest one.
-        let is_any = request.from_file && !request.name.starts_with(TLS_PREFIX);
-        let newest = survey.live(&request.project, &request.name).rev();
-        let candidates: Vec<_> = newest.take(if is_any { usize::MAX } else { 1 }).collect();
-        let holders = BTreeSet::from_iter(candidates.iter().flat_map(|(_, nodes)| nodes).copied());
+    ) -> Result<Option<Entry>, ApiError> {
+        let history = survey.history(&request.project, &request.name);
+        let count = if reuses_any_version(request) {
+            usize::MAX
+        } else {
+            1
+        };
+        let candidates = Vec::from_iter(history.live().rev().take(count));
+        let holders = candidates.iter().flat_map(|it| survey.holders(&it.id));
+        let holders = BTreeSet::from_iter(holders.copied());
         let salt = random()?;
         let call = call::Compare {
             project: request.project.clone(),
@@ -279,17 +255,14 @@ impl Secrets {
         let is_suitable = |it: &Entry| request.from_file || !it.from_file;
         let mut candidates = candidates.into_iter();
         Ok(candidates
-            .find(|(it, _)| equal.contains(&it.id.version) && is_suitable(it))
+            .find(|it| equal.contains(&it.id.version) && is_suitable(it))
             .cloned())
     }
 
     /// Removes the old versions of a secret that no job refers to, after `new` was added.
     async fn prune(&self, survey: &Survey, new: &SecretId) -> Result<(), ApiError> {
-        let live = || survey.live(&new.project, &new.name).map(|(it, _)| it);
-        let versions = live()
-            .map(|it| it.id.version)
-            .chain([new.version])
-            .collect();
+        let history = survey.history(&new.project, &new.name);
+        let versions = Vec::from_iter(history.live().map(|it| it.id.version).chain([new.version]));
         if obsolete(&versions, |_| false).is_empty() {
             return Ok(());
         }
@@ -301,7 +274,9 @@ impl Secrets {
             };
             !is_complete || uses.iter().any(|it| it.id == id)
         });
-        let old = live().filter(|entry| old.contains(&entry.id.version));
+        let old = history
+            .live()
+            .filter(|entry| old.contains(&entry.id.version));
         self.mark_removed(survey, old.cloned().collect()).await
     }
 
@@ -310,12 +285,17 @@ impl Secrets {
         let own = entries.clone();
         self.blocking(move |shared| own.iter().try_for_each(|it| shared.catalog.merge(it, None)))
             .await?;
+        self.back_up().await;
         // A node that is no longer a holder may still store a value.
-        let known = entries.iter().filter_map(|it| survey.entries.get(&it.id));
-        let nodes = BTreeSet::from_iter(known.flat_map(|(_, nodes)| nodes).copied());
+        let nodes = BTreeSet::from_iter(
+            entries
+                .iter()
+                .flat_map(|it| survey.holders(&it.id))
+                .copied(),
+        );
         for node in nodes {
             let ids = entries.iter().map(|entry| entry.id.clone());
-            self.offer(node, ids.collect()).await;
+            self.offer(node, ids.collect(), None).await;
         }
         self.repair(&entries, &survey.admins).await;
         Ok(())
@@ -337,8 +317,8 @@ impl Secrets {
             let remedy = "stop the job, or use --force; the job then cannot start on another node";
             return Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(remedy));
         }
-        let live = survey.live(&request.project, &request.name);
-        let entries = live.map(|(it, _)| it.clone()).filter(is_wanted).collect();
+        let history = survey.history(&request.project, &request.name);
+        let entries = history.live().cloned().filter(is_wanted).collect();
         self.mark_removed(&survey, entries).await?;
         Ok(removed)
     }
@@ -350,10 +330,9 @@ impl Secrets {
         }
         let survey = self.survey(Some(&spec.project)).await?;
         for secret in &mut spec.secrets {
-            let versions = survey.live(&spec.project, &secret.name);
-            let mut versions = versions.map(|(it, _)| it.id.version);
+            let history = survey.history(&spec.project, &secret.name);
+            let mut versions = history.live().map(|it| it.id.version);
             let found = versions.rfind(|it| secret.version.is_none_or(|wanted| wanted == *it));
-            drop(versions);
             if found.is_none() {
                 let mut error = unknown(&spec.project, &secret.name).with_field("secrets");
                 error.code = codes::INVALID.to_owned();
@@ -365,29 +344,5 @@ impl Secrets {
             secret.version = found;
         }
         Ok(())
-    }
-
-    /// Describes the secrets whose values a node has been given, including removed ones.
-    pub async fn exposed_to(&self, node: NodeId) -> Result<Vec<String>, ApiError> {
-        let survey = self.survey(None).await?;
-        let mut secrets: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (entry, _) in survey.entries.values() {
-            if entry.is_exposed_to(&node) {
-                let versions = secrets.entry(entry.id.to_string()).or_default();
-                versions.push(entry.id.version.to_string());
-            }
-        }
-        let lines = secrets.into_iter();
-        let mut lines: Vec<_> = lines
-            .map(|(name, versions)| format!("secret {name} ({})", versions.join(", ")))
-            .collect();
-        let silent = survey.silent.into_iter().filter(|it| *it != node);
-        for other in self.names(silent.collect()).await? {
-            let other = other.label();
-            lines.push(format!(
-                "possibly secrets known only to {other}, which did not respond"
-            ));
-        }
-        Ok(lines)
     }
 }

@@ -1,79 +1,108 @@
-//! The rule by which a holder gives a value to a host.
+//! The rule by which a holder or a standby gives a value to a host or to another standby.
+
+use std::collections::BTreeSet;
 
 use starling_api::{ApiError, codes};
-use starling_engine::ClaimProof;
-use starling_engine::trust::Roster;
+use starling_engine::trust::ungranted;
+use starling_engine::{ClaimProof, Engine};
+use starling_peer::RESPONSE_TIMEOUT;
 use starling_peer::secrets::SecretId;
-use starling_placement::Constraint;
 use starling_spec::JobSpec;
-use starling_types::ids::NodeId;
+use starling_types::ids::{JobId, NodeId};
+use tokio::time::timeout;
 
-use crate::Secrets;
 use crate::host::id_of;
+use crate::standby::keeps;
+use crate::{SecretError, Secrets, call};
+
+/// Whether a job may still have tasks. `None` if this node has no record of it.
+pub(crate) fn is_unfinished(engine: &Engine, job: JobId) -> Option<bool> {
+    engine.job(job).map(|job| !job.state.is_over())
+}
 
 impl Secrets {
-    /// Checks that a host has a claim on a job that an admin signed, and that may use the value there.
+    /// Checks that a node has a claim on an unfinished job that an admin signed, and may use the value for it. Returns
+    /// the job whose copy this node releases as a standby, or `None` if it is a holder.
     pub(crate) async fn check_release(
         &self,
         id: &SecretId,
         host: NodeId,
         proof: Box<ClaimProof>,
-    ) -> Result<(), ApiError> {
-        let handle = &self.0.node.handle;
-        let spec = handle.read(move |it| it.check_claim(host, &proof)).await?;
-        let spec = spec.map_err(|error| {
-            let text = format!("a holder cannot verify the task's placement: {error}");
-            ApiError::new(codes::UNAUTHORIZED, text)
-        })?;
-        check_job(id, &spec, &host, &self.roster())
+    ) -> Result<Option<JobId>, ApiError> {
+        let (job, signers, wanted) = (proof.job(), proof.signers().collect(), id.clone());
+        let check = move |engine: &Engine| check_claim(engine, &wanted, host, &proof);
+        let kept = self.0.node.handle.read(check).await??;
+        let source = match self.0.catalog.entry(id) {
+            Some(_) => None,
+            None if kept.is_some() && !self.is_admin() => kept,
+            None => return Err(SecretError::Missing(id.clone()).into()),
+        };
+        // A node that does not respond must not prevent the start of a task.
+        let has_ended = timeout(RESPONSE_TIMEOUT / 2, self.has_ended(job, host, signers));
+        if !self.roster().is_admin(&host) && has_ended.await.unwrap_or(Ok(false))? {
+            // The host retries, because a record may lag behind a restart of the job.
+            let text = format!("the job {job} has ended, or no reachable node owns it");
+            return Err(ApiError::new(codes::UNAUTHORIZED, text));
+        }
+        Ok(source)
+    }
+
+    /// Asks this node, then the signers of the proof, and then all nodes except the host, until one has a job's record.
+    async fn has_ended(
+        &self,
+        job: JobId,
+        host: NodeId,
+        signers: BTreeSet<NodeId>,
+    ) -> Result<bool, ApiError> {
+        let (me, roster, mut is_complete) = (self.0.node.me, self.roster(), true);
+        let mut live = self.nodes().await?;
+        live.retain(|node| *node != host && *node != me);
+        let (signers, others) = live.into_iter().partition(|it| signers.contains(it));
+        for nodes in [vec![me], signers, others] {
+            let (answers, silent) = self.ask_each(nodes, &call::IsUnfinished(job)).await;
+            is_complete &= silent.is_empty();
+            // An admin's record outranks a worker's.
+            let known = answers
+                .iter()
+                .filter_map(|(node, it)| Some((roster.is_admin(node), (*it)?)));
+            if let Some((_, is_unfinished)) = known.max() {
+                return Ok(!is_unfinished);
+            }
+        }
+        Ok(is_complete)
     }
 }
 
-fn check_job(
+/// Applies the rules that need no other node. Returns the job or schedule for which this node keeps copies, if any.
+fn check_claim(
+    engine: &Engine,
     id: &SecretId,
-    spec: &JobSpec,
-    host: &NodeId,
-    roster: &Roster,
-) -> Result<(), ApiError> {
-    let mut named = spec.secrets.iter().filter_map(|secret| id_of(spec, secret));
-    if !named.any(|named| named == *id) {
-        let text = format!("the job does not name the secret {id}");
-        return Err(ApiError::new(codes::FORBIDDEN, text));
-    }
-    if roster.is_admin(host) {
-        return Ok(());
-    }
-    let member = roster.member(host);
-    let mut labels = member.map(|it| it.labels.clone()).unwrap_or_default();
-    // A node chooses its name when it joins, so the name of another member proves nothing.
-    let is_unique = |name: &String| {
-        roster
-            .members()
-            .values()
-            .filter(|it| it.name == *name)
-            .count()
-            == 1
-    };
-    if let Some(name) = member.map(|it| it.name.clone()).filter(is_unique) {
-        labels.entry("name".to_owned()).or_insert(name);
-    }
-    ungranted(spec, &labels).map_or(Ok(()), |constraint| {
+    host: NodeId,
+    proof: &ClaimProof,
+) -> Result<Option<JobId>, ApiError> {
+    let spec = engine.check_claim(host, proof).map_err(|error| {
+        let text = format!("a holder cannot verify the task's placement: {error}");
+        ApiError::new(codes::UNAUTHORIZED, text)
+    })?;
+    check_named(id, &spec)?;
+    if let Some(constraint) = ungranted(engine.gossip(), &host, &spec) {
         let text = format!(
             "the secret {id} is withheld from this worker, because no granted label meets the constraint `{constraint}`"
         );
         let remedy = "grant the label to the node, or change the job's constraints";
-        Err(ApiError::new(codes::FORBIDDEN, text).with_remedy(remedy))
-    })
+        return Err(ApiError::new(codes::FORBIDDEN, text).with_remedy(remedy));
+    }
+    let job = engine.job(spec.run_of.map_or(proof.job(), |run| run.job));
+    Ok(job.filter(|job| keeps(engine, job)).map(|job| job.id))
 }
 
-/// The first of the user's constraints that the granted labels do not meet. Implied ones only describe abilities.
-fn ungranted<'a>(
-    spec: &'a JobSpec,
-    granted: &std::collections::BTreeMap<String, String>,
-) -> Option<&'a Constraint> {
-    let implied = spec.implied_constraints();
-    let mut asked = spec.constraints.iter().filter(|it| !implied.contains(it));
-    asked.find(|constraint| !constraint.met_by(granted))
+fn check_named(id: &SecretId, spec: &JobSpec) -> Result<(), ApiError> {
+    let mut named = spec.secrets.iter().filter_map(|secret| id_of(spec, secret));
+    if named.any(|named| named == *id) {
+        return Ok(());
+    }
+    let text = format!("the job does not name the secret {id}");
+    Err(ApiError::new(codes::FORBIDDEN, text))
 }
 
 #[cfg(test)]
@@ -82,35 +111,19 @@ mod tests {
     use super::*;
     use crate::catalog::tests::id;
 
-    fn spec() -> JobSpec {
-        let mut spec = JobSpec {
-            project: "shop".to_owned(),
-            secrets: vec!["db@1-00000007".parse().unwrap()],
-            constraints: vec!["site=home".parse().unwrap()],
-            ..JobSpec::default()
-        };
-        spec.imply_constraints();
-        spec
-    }
-
     #[test]
     fn only_the_named_version_in_the_project_of_the_job_is_released() {
-        let check = |id| check_job(&id, &spec(), &NodeId([1; 32]), &Roster::default());
-        assert!(check(id("db", 1)).is_ok());
+        let spec = JobSpec {
+            project: "shop".to_owned(),
+            secrets: vec!["db@1-00000007".parse().unwrap()],
+            ..JobSpec::default()
+        };
+        assert!(check_named(&id("db", 1), &spec).is_ok());
         let mut foreign = id("db", 1);
         foreign.project = "blog".to_owned();
         for other in [id("db", 2), id("key", 1), foreign] {
-            assert_eq!(check(other).unwrap_err().code, codes::FORBIDDEN);
+            let refusal = check_named(&other, &spec).unwrap_err();
+            assert_eq!(refusal.code, codes::FORBIDDEN);
         }
-    }
-
-    #[test]
-    fn a_worker_needs_a_grant_for_each_constraint_of_the_user() {
-        let (spec, granted) = (spec(), |site: &str| {
-            [("site".to_owned(), site.to_owned())].into()
-        });
-        assert_eq!(ungranted(&spec, &granted("home")), None);
-        assert_eq!(ungranted(&spec, &granted("shed")).unwrap().key, "site");
-        assert!(ungranted(&spec, &[].into()).is_some());
     }
 }

@@ -8,6 +8,7 @@ use starling_api::ApiError;
 use starling_peer::secrets::{Entry, SecretId};
 use starling_types::codec;
 use starling_types::ids::NodeId;
+use starling_types::sign::Signature;
 use tokio::time::{Instant, sleep};
 
 use crate::Secrets;
@@ -15,11 +16,11 @@ use crate::call;
 use crate::holders::{holders, may_drop};
 
 /// Interval between checks for a change of the admins or of the entries.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay after a repair that a holder did not confirm.
-const RETRY_DELAY: Duration = Duration::from_secs(3);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// Interval between repairs without a change, which replace the files that a holder has lost.
-const REPAIR_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const REPAIR_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of entries in one offer.
 pub(crate) const MAX_OFFER: usize = 32;
 /// Maximum encoded size of the entries in one offer, in bytes. A request is limited to 64 KiB.
@@ -68,7 +69,7 @@ impl Secrets {
         }
         let offers = offers
             .into_iter()
-            .map(|(node, ids)| async move { (node, self.offer(node, ids).await) });
+            .map(|(node, ids)| async move { (node, self.offer(node, ids, None).await) });
         let mut confirmed = Confirmed::new();
         for (node, theirs) in join_all(offers).await {
             for entry in theirs {
@@ -89,8 +90,14 @@ impl Secrets {
         confirmed
     }
 
-    /// Offers versions to a node until a request fails. Returns the node's entries of them.
-    pub(crate) async fn offer(&self, node: NodeId, ids: Vec<SecretId>) -> Vec<Entry> {
+    /// Offers versions to a node until a request fails. Returns the node's entries of them. A worker needs the
+    /// recovery key's signature of a `handover`.
+    pub(crate) async fn offer(
+        &self,
+        node: NodeId,
+        ids: Vec<SecretId>,
+        handover: Option<Signature>,
+    ) -> Vec<Entry> {
         let own = self.blocking(move |shared| {
             let exposed = ids.iter().filter_map(|id| {
                 shared.catalog.expose(id, node).ok()?;
@@ -104,7 +111,7 @@ impl Secrets {
         }
         let mut theirs = Vec::new();
         for page in pages(own) {
-            match self.exchange(node, page).await {
+            match self.exchange(node, page, handover).await {
                 Ok(entries) => theirs.extend(entries),
                 Err(error) => {
                     tracing::debug!(node = %node.short(), %error, "cannot offer secrets");
@@ -115,8 +122,19 @@ impl Secrets {
         theirs
     }
 
-    async fn exchange(&self, node: NodeId, page: Vec<Entry>) -> Result<Vec<Entry>, ApiError> {
-        let mut theirs: Vec<Entry> = self.ask(node, &call::Offer(page.clone())).await?;
+    async fn exchange(
+        &self,
+        node: NodeId,
+        page: Vec<Entry>,
+        handover: Option<Signature>,
+    ) -> Result<Vec<Entry>, ApiError> {
+        let mut theirs: Vec<Entry> = match handover {
+            Some(signature) => {
+                self.ask(node, &call::HandOver(page.clone(), signature))
+                    .await?
+            }
+            None => self.ask(node, &call::Offer(page.clone())).await?,
+        };
         theirs.retain(|entry| page.iter().any(|own| own.id == entry.id));
         self.blocking(move |shared| {
             for entry in &theirs {

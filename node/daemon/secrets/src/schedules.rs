@@ -1,16 +1,21 @@
 //! Secrets are set and removed during crashes and partitions.
 
+mod rotation;
+mod standby;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::BASE64;
 use starling_api::{RemoveSecret, SetSecret};
+use starling_engine::Engine;
 use starling_net::CallReply;
 use starling_peer::secrets::SecretId;
 use starling_peer::{PeerRequest, reply};
 use starling_placement::Capability;
 use starling_schedules::{Access, Cluster, Node, Protocol, service};
-use starling_spec::SecretRef;
+use starling_spec::{JobSpec, SecretRef};
 use starling_types::NodeId;
+use starling_types::trust::{Action, NodeRole};
 
 use crate::seal::label;
 use crate::{Parts, SealingKey, Secrets};
@@ -25,7 +30,9 @@ impl Protocol for Secrets {
     }
 }
 
-fn start(node: Node) -> Secrets {
+pub(crate) const CAPABILITY: (&str, &str) = (Capability::SECRETS.label, Capability::SECRETS.value);
+
+pub(crate) fn start(node: Node) -> Secrets {
     let parts = Parts {
         me: node.id,
         key: SealingKey::from_seed(&node.id.0),
@@ -47,13 +54,13 @@ fn id(name: &str, version: &str) -> SecretId {
     }
 }
 
-async fn set(secrets: Secrets, name: &str, value: u8) -> Option<(SecretId, u8)> {
+pub(crate) async fn set(secrets: Secrets, name: &str, value: u8) -> Option<(SecretId, u8)> {
     let mut request = SetSecret::default();
     (request.name, request.base64) = (name.to_owned(), BASE64.encode(&[value]));
     Some((id(name, &secrets.set(request).await.ok()?.version?), value))
 }
 
-async fn remove(secrets: Secrets, name: &str) -> Vec<SecretId> {
+pub(crate) async fn remove(secrets: Secrets, name: &str) -> Vec<SecretId> {
     let mut request = RemoveSecret::default();
     request.name = name.to_owned();
     let removed = secrets
@@ -65,7 +72,7 @@ async fn remove(secrets: Secrets, name: &str) -> Vec<SecretId> {
 }
 
 /// The running nodes that store each value.
-fn stored(cluster: &Cluster<Secrets>) -> BTreeMap<SecretId, BTreeSet<NodeId>> {
+pub(crate) fn stored(cluster: &Cluster<Secrets>) -> BTreeMap<SecretId, BTreeSet<NodeId>> {
     let mut stored = BTreeMap::<_, BTreeSet<_>>::new();
     for (node, secrets) in cluster.daemons() {
         for entry in secrets.0.catalog.entries(|_| true) {
@@ -77,9 +84,49 @@ fn stored(cluster: &Cluster<Secrets>) -> BTreeMap<SecretId, BTreeSet<NodeId>> {
     stored
 }
 
+pub(crate) fn grant(node: NodeId, role: NodeRole, labels: &[(&str, &str)]) -> Action {
+    let labels = labels
+        .iter()
+        .map(|&(key, value)| (key.into(), value.into()));
+    let labels = labels.collect();
+    Action::Grant { node, role, labels }
+}
+
+/// Ends the faults, and waits until the nodes see each other.
+pub(crate) fn settle(cluster: &mut Cluster<Secrets>) {
+    cluster.end_faults();
+    cluster.within(60, |it| (!it.world.is_formed()).then(|| it.world.views()));
+}
+
+/// The warnings of `status` on a node, as one text.
+pub(crate) fn warnings(cluster: &mut Cluster<Secrets>, node: NodeId) -> String {
+    cluster.run(node, async |it| {
+        it.status().await.unwrap().warnings.join("\n")
+    })
+}
+
+/// The version that a job gets which is submitted to a node.
+pub(crate) fn latest(cluster: &mut Cluster<Secrets>, node: NodeId, name: &str) -> Option<SecretId> {
+    let mut spec = using(&id(name, "1-00000000"), 1);
+    spec.secrets[0].version = None;
+    cluster.run(node, async move |it| {
+        it.pin(&mut spec).await.ok()?;
+        crate::host::id_of(&spec, &spec.secrets[0])
+    })
+}
+
+/// A service that uses a version.
+pub(crate) fn using(id: &SecretId, count: u32) -> JobSpec {
+    let (mut spec, mut secret) = (service("app", count), SecretRef::default());
+    (secret.name, secret.version, secret.variable) =
+        (id.name.clone(), Some(id.version), "KEY".to_owned());
+    spec.secrets.push(secret);
+    spec.constraints = spec.implied_constraints();
+    spec
+}
+
 fn schedule(seed: u64) {
-    let capability = (Capability::SECRETS.label, Capability::SECRETS.value);
-    let mut cluster = Cluster::new(seed, &[capability], start);
+    let mut cluster = Cluster::new(seed, &[CAPABILITY], start);
     let node = cluster.any_admin();
     let (first, _) = cluster.run(node, |it| set(it, "first", 100)).unwrap();
     if seed.is_multiple_of(4) {
@@ -132,20 +179,21 @@ fn schedule(seed: u64) {
 }
 
 fn hosts_get_the_value(cluster: &mut Cluster<Secrets>, id: &SecretId) {
-    cluster.within(60, |it| (!it.world.is_formed()).then(|| it.world.views()));
-    let (mut spec, mut secret) = (service("app", 3), SecretRef::default());
-    (secret.name, secret.version, secret.variable) =
-        (id.name.clone(), Some(id.version), "KEY".to_owned());
-    spec.secrets.push(secret);
-    spec.constraints = spec.implied_constraints();
-    cluster.world.submit(cluster.admins[0], spec).unwrap();
+    settle(cluster);
+    cluster
+        .world
+        .submit(cluster.admins[0], using(id, 3))
+        .unwrap();
     cluster.within(30, |it| {
         (it.world.starts.len() < 3).then(|| "the tasks do not start".to_owned())
     });
     for (task, starts) in cluster.world.starts.clone() {
         let id = id.clone();
         let value = cluster.run(starts[0].1, async move |it| {
-            let sealed = it.request(task, &id).await.unwrap();
+            let sealed = it
+                .request(task.job, &id, Engine::claim_proof)
+                .await
+                .unwrap();
             it.0.node.key.open(&label(&id), &sealed).unwrap()
         });
         assert_eq!(*value, [100]);

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use ed25519_dalek::{SigningKey, VerifyingKey};
 use hpke::aead::ChaCha20Poly1305;
 use hpke::kdf::HkdfSha256;
 use hpke::kem::X25519HkdfSha256 as X25519;
@@ -59,6 +60,14 @@ pub(crate) fn label(id: &SecretId) -> Vec<u8> {
     codec::encode(&(&id.project, &id.name, id.version.to_string()))
 }
 
+/// The X25519 key that corresponds to a public recovery key, by the map between the curves in RFC 7748.
+pub(crate) fn recovery_recipient(key: &[u8; 32]) -> Option<Recipient> {
+    let key = VerifyingKey::from_bytes(key)
+        .ok()
+        .filter(|it| !it.is_weak())?;
+    Some(Recipient(key.to_montgomery().to_bytes()))
+}
+
 /// The key pair with which a node reads sealed values.
 #[derive(Clone)]
 pub struct SealingKey {
@@ -82,6 +91,27 @@ impl SealingKey {
             private: Arc::new(private),
             public: Recipient(public.to_bytes().into()),
         }
+    }
+
+    /// The pair of a recovery key, whose public part is [`recovery_recipient`].
+    pub(crate) fn for_recovery(seed: &[u8; 32]) -> Result<Self, SecretError> {
+        Self::from_private(&*Zeroizing::new(
+            SigningKey::from_bytes(seed).to_scalar_bytes(),
+        ))
+    }
+
+    pub(crate) fn from_private(bytes: &[u8]) -> Result<Self, SecretError> {
+        let private = Deserializable::from_bytes(bytes).map_err(|_| SecretError::Unsealable)?;
+        Ok(Self {
+            public: Recipient(X25519::sk_to_pk(&private).to_bytes().into()),
+            private: Arc::new(private),
+        })
+    }
+
+    pub(crate) fn private_bytes(&self) -> Value {
+        let mut bytes = Value::new(vec![0; <<X25519 as Kem>::PrivateKey>::size()]);
+        self.private.write_exact(&mut bytes);
+        bytes
     }
 
     pub const fn public(&self) -> Recipient {

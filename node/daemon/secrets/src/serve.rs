@@ -9,10 +9,10 @@ use starling_peer::secrets::{Entry, Recipient, SecretCall, SecretId};
 use starling_spec::SecretVersion;
 use starling_spec::secrets::TLS_PREFIX;
 use starling_types::codec;
-use starling_types::ids::{Digest, NodeId};
-use starling_views::views::node_ref;
+use starling_types::ids::{Digest, JobId, NodeId};
 
 use crate::call;
+use crate::release::is_unfinished;
 use crate::repair::MAX_OFFER;
 use crate::seal::label;
 use crate::{INGRESS_GRANT, Sealed, Secrets, manage};
@@ -23,6 +23,10 @@ fn is_permitted(call: &SecretCall, from: &NodeId, roster: &Roster) -> bool {
         SecretCall::List(_)
         | SecretCall::Compare { .. }
         | SecretCall::Fetch(..)
+        | SecretCall::Standby
+        | SecretCall::Relayed(_)
+        | SecretCall::BackUp(_)
+        | SecretCall::BackedUp
         | SecretCall::Uses => roster.is_admin(from),
         // A demoted admin learns from the response that it may delete its copies.
         SecretCall::Offer(_) => {
@@ -31,7 +35,16 @@ fn is_permitted(call: &SecretCall, from: &NodeId, roster: &Roster) -> bool {
         SecretCall::Certificates | SecretCall::Certificate(..) => {
             roster.granted(from, INGRESS_GRANT)
         }
-        SecretCall::Release(..) | SecretCall::Waiting(_) => roster.is_member(from),
+        SecretCall::Release(..)
+        | SecretCall::Waiting(_)
+        | SecretCall::IsUnfinished(_)
+        | SecretCall::Removed(_)
+        | SecretCall::HandOver(..) => roster.is_member(from),
+        // Only the recovery key opens a backup, and the key may be used on any node.
+        SecretCall::Manifest
+        | SecretCall::Backup(_)
+        | SecretCall::Backups
+        | SecretCall::StoredBackup(_) => roster.is_member(from),
     }
 }
 
@@ -67,17 +80,19 @@ impl Secrets {
                 let entries = catalog.entries(|id| id.project == project && id.name == name);
                 call::Compare::reply(&self.compare(entries, salt, digest).await)
             }
-            SecretCall::Offer(mut offered) => {
-                offered.truncate(MAX_OFFER);
-                if roster.is_admin(&from) && roster.is_admin(&self.0.node.me) {
-                    self.accept(from, &offered).await;
-                }
-                let own = offered.iter().filter_map(|it| catalog.entry(&it.id));
-                call::Offer::reply(&Ok(own.collect::<Vec<_>>()))
+            SecretCall::Offer(offered) => {
+                let is_accepted = roster.is_admin(&from) && self.is_admin();
+                call::Offer::reply(&Ok(self.on_offer(from, offered, is_accepted).await))
+            }
+            SecretCall::HandOver(offered, signature) => {
+                call::HandOver::reply(&match require(self.is_handover(from, &signature)) {
+                    Ok(()) => Ok(self.on_offer(from, offered, true).await),
+                    Err(error) => Err(error),
+                })
             }
             SecretCall::Fetch(id, to) => {
                 let is_offered = catalog.entry(&id).is_some_and(|it| it.is_exposed_to(&from));
-                let request = ("copy secret", require(is_offered));
+                let request = ("copy secret", require(is_offered).map(|()| None));
                 call::Fetch::reply(&self.give(id, (from, to), request).await)
             }
             SecretCall::Release(id, to, proof) => {
@@ -89,14 +104,55 @@ impl Secrets {
                 catalog.entries(|id| id.name.starts_with(TLS_PREFIX))
             )),
             SecretCall::Certificate(id, to) => {
-                let request = ("read TLS key", require(id.name.starts_with(TLS_PREFIX)));
+                let allowed = require(id.name.starts_with(TLS_PREFIX));
+                let request = ("read TLS key", allowed.map(|()| None));
                 call::Certificate::reply(&self.give(id, (from, to), request).await)
             }
             SecretCall::Uses => {
                 call::Uses::reply(&handle.read(manage::uses).await.map_err(Into::into))
             }
             SecretCall::Waiting(task) => call::Waiting::reply(&Ok(self.0.waits.reason(task))),
+            SecretCall::IsUnfinished(job) => {
+                let known = handle.read(move |engine| is_unfinished(engine, job)).await;
+                call::IsUnfinished::reply(&known.map_err(Into::into))
+            }
+            SecretCall::Removed(mut ids) => {
+                ids.retain(|id| catalog.entry(id).is_some_and(|it| it.is_removed));
+                call::Removed::reply(&Ok(ids))
+            }
+            SecretCall::Standby => call::Standby::reply(&self.own_standby_copies().await),
+            SecretCall::Relayed(node) => {
+                let records = self.0.relayed.entries(|_| true).into_iter();
+                let given = records.filter(|it| it.is_exposed_to(&node));
+                call::Relayed::reply(&Ok(given.map(|it| it.id).collect()))
+            }
+            SecretCall::BackUp(state) => {
+                call::BackUp::reply(&self.fetch_backups(from, Some(state)).await)
+            }
+            SecretCall::Manifest => call::Manifest::reply(&self.signed_manifest().await),
+            SecretCall::Backup(alias) => call::Backup::reply(&self.signed_backup(alias).await),
+            SecretCall::BackedUp => call::BackedUp::reply(&Ok(self.backed_up())),
+            SecretCall::Backups => call::Backups::reply(&Ok(self.0.backups.inventory())),
+            SecretCall::StoredBackup(alias) => {
+                let stored = self.blocking(move |shared| shared.backups.value(&alias));
+                call::StoredBackup::reply(&stored.await)
+            }
         }
+    }
+
+    /// Returns this node's entries of the offered versions, after merging them if that `is_accepted`.
+    async fn on_offer(
+        &self,
+        from: NodeId,
+        mut offered: Vec<Entry>,
+        is_accepted: bool,
+    ) -> Vec<Entry> {
+        offered.truncate(MAX_OFFER);
+        if is_accepted {
+            self.accept(from, &offered).await;
+        }
+        let own = offered.iter().filter_map(|it| self.0.catalog.entry(&it.id));
+        own.collect()
     }
 
     async fn compare(
@@ -116,19 +172,26 @@ impl Secrets {
         .await
     }
 
-    /// Seals a value to a node if that is allowed. Records the result in the audit, unless the node will retry.
+    /// Seals a value to a node if that is allowed: from a job's copy if `allowed` names one, and else from the catalog.
+    /// Records the result in the audit, unless the node will retry.
     async fn give(
         &self,
         id: SecretId,
         (node, to): (NodeId, Recipient),
-        (action, allowed): (&str, Result<(), ApiError>),
+        (action, allowed): (&str, Result<Option<JobId>, ApiError>),
     ) -> Result<Sealed, ApiError> {
         let object = format!("{id}@{}", id.version);
         let sealed = async {
-            allowed?;
+            let copy = allowed?;
             self.blocking(move |shared| {
-                let value = shared.catalog.value(&id)?;
-                shared.catalog.expose(&id, node)?;
+                let value = match copy {
+                    Some(job) => shared.relay(&(job, id.clone()), node)?,
+                    None => {
+                        let value = shared.catalog.value(&id)?;
+                        shared.catalog.expose(&id, node)?;
+                        value
+                    }
+                };
                 Sealed::new(to, &label(&id), &value)
             })
             .await
@@ -139,8 +202,7 @@ impl Secrets {
             Err(error) if error.code == codes::FORBIDDEN => codes::FORBIDDEN,
             Err(_) => return sealed,
         };
-        let name = self.0.node.handle.read(move |it| node_ref(it, &node)).await;
-        let name = name.map_or_else(|_| node.short(), |it| it.label().to_owned());
+        let name = self.name_of(node).await;
         let audit = &self.0.node.audit;
         audit.record(&format!("node:{name}"), action, &object, result);
         sealed
@@ -180,6 +242,9 @@ mod tests {
         for (call, is_for_ingress) in [
             (SecretCall::List(None), false),
             (SecretCall::Uses, false),
+            (SecretCall::Standby, false),
+            (SecretCall::Relayed(worker), false),
+            (SecretCall::BackUp(Digest([0; 32])), false),
             (SecretCall::Offer(Vec::new()), false),
             (SecretCall::Fetch(db.clone(), to), false),
             (SecretCall::Certificates, true),

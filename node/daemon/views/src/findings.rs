@@ -18,8 +18,10 @@ pub struct NodeFindings {
     pub problems: Vec<(HealthLevel, Option<JobId>, String)>,
     /// Whether an external proxy reads the published names from this node.
     pub has_proxy: bool,
+    /// On an ingress worker without the grant for TLS keys, a published host for which it has no certificate.
+    pub host_without_key: Option<String>,
     /// The first published host of each job that the node acts for.
-    published: Vec<(JobId, String)>,
+    pub published: Vec<(JobId, String)>,
     /// The qualified names in the `services` of those jobs.
     used: Vec<(JobId, String)>,
     /// The qualified names of the declared services that should have a job.

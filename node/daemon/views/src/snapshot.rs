@@ -9,6 +9,7 @@ use starling_api::whatif::{
     SnapshotNode, SnapshotProject, SnapshotTask, SnapshotVolume,
 };
 use starling_api::{LinkRoute, NodeRef};
+use starling_engine::trust::ungranted;
 use starling_engine::{Engine, Job, JobState, Task, TaskState};
 use starling_gossip::{Gossip, MemberState, SITE_LABEL, is_public};
 use starling_net::{PeerStatus, Route};
@@ -51,6 +52,9 @@ pub struct JobRequirements {
     pub paths: Vec<String>,
     /// The project, name and version of each secret.
     pub secrets: Vec<[String; 3]>,
+    /// The IDs of the workers that may not have those secrets.
+    #[serde(default)]
+    pub ungranted: Vec<String>,
 }
 
 /// The requirements of the jobs that a node acts for.
@@ -62,6 +66,13 @@ pub fn requirements(engine: &Engine) -> Vec<JobRequirements> {
         .map(|job| JobRequirements {
             job: job.id.to_string(),
             paths: host_paths(&job.spec).map(str::to_owned).collect(),
+            ungranted: (engine.roster().members().keys())
+                .filter(|node| {
+                    !job.spec.secrets.is_empty()
+                        && ungranted(engine.gossip(), node, &job.spec).is_some()
+                })
+                .map(ToString::to_string)
+                .collect(),
             secrets: job
                 .spec
                 .secrets

@@ -58,6 +58,13 @@ pub(crate) async fn follow(certificates: Certificates, local: LocalNode) {
     let mut all = load(&local, &BTreeMap::new()).await;
     let (mut jobs, mut loaded, mut due) = (Vec::new(), 0, Instant::now());
     loop {
+        if !local.secrets.may_serve_tls() {
+            // The next update with the grant loads the secrets again.
+            (all, loaded, due) = (BTreeMap::new(), u64::MAX, Instant::now());
+            certificates.set_provided(Vec::new());
+            sleep(POLL_INTERVAL).await;
+            continue;
+        }
         let current = table.jobs();
         for (id, provided) in &mut all {
             let own = current.iter().filter(|job| job.project() == id.project);

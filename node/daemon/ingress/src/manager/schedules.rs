@@ -9,8 +9,9 @@ use starling_net::CallReply;
 use starling_peer::PeerRequest;
 use starling_peer::reply::respond_with_stream;
 use starling_schedules::{Access, Cluster, Node, Protocol, service};
-use starling_secrets::{Parts, SealingKey, Secrets};
+use starling_secrets::{INGRESS_GRANT, Parts, SealingKey, Secrets};
 use starling_services::{Directory, Endpoints};
+use starling_wire::trust::{Action, NodeRole};
 use starling_wire::{NodeId, Time};
 
 use super::CertificateManager;
@@ -158,6 +159,27 @@ fn schedule(seed: u64) {
     assert_eq!(
         cluster.run(cluster.worker, async |it| it.0.ordered_certificates()),
         []
+    );
+
+    for has_grant in [true, false] {
+        let (admin, node) = (cluster.admins[0], cluster.worker);
+        let labels = has_grant.then(|| (INGRESS_GRANT.to_owned(), "yes".to_owned()));
+        let (role, labels) = (NodeRole::Worker, labels.into_iter().collect());
+        cluster.change_log(admin, admin, Action::Grant { node, role, labels });
+        cluster.within(if has_grant { 10 } else { 2 }, |cluster| {
+            let (_, worker) = cluster.daemons().find(|it| it.0 == node)?;
+            let host = worker.0.uncertified_host();
+            let count = worker.0.ordered_certificates().len();
+            let is_right = host.is_none() == has_grant && (has_grant || count == 0);
+            (!is_right).then(|| format!("the worker has {count} keys, and none for {host:?}"))
+        });
+    }
+    cluster.crash(cluster.worker, true);
+    cluster.boot(cluster.worker);
+    assert!(
+        cluster
+            .daemons()
+            .all(|(node, it)| node != cluster.worker || it.0.ordered_certificates().is_empty())
     );
 
     let before = expiries(&cluster, HOSTS[0]);
