@@ -89,17 +89,14 @@ fn table(records: &[AuditRecord], names: &BTreeMap<String, String>, style: Style
             "ok" | "started" => Tone::Plain,
             _ => Tone::Bad,
         };
+        let result = match record.count {
+            Some(count) if count > 1 => format!("{} ({count} times)", record.result),
+            _ => record.result.clone(),
+        };
         let (time, node) = (units::moment(record.at_ms), record.node.label().to_owned());
         rows.row(
             tone,
-            [
-                time,
-                user,
-                node,
-                record.action.clone(),
-                object,
-                record.result.clone(),
-            ],
+            [time, user, node, record.action.clone(), object, result],
         );
     }
     rows.render(style)

@@ -234,7 +234,7 @@ async fn changes(
     let mut steps = Vec::new();
     if let Some(client) = client {
         images::last_built(client, &mut file.wanted.jobs).await?;
-        file.fit_to_cluster(deployer(client)).await?;
+        file.fit_to_predict(deployer(client)).await?;
         steps = Plan::make(deployer(client), &file, args.prune).await?.steps;
     }
     let mut changes = FileChanges::default();

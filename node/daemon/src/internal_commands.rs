@@ -39,6 +39,12 @@ pub(crate) fn enter(args: Vec<OsString>) -> Result<ExitCode, CliError> {
     starling_exec::enter_main(args)
 }
 
+/// Reads a pasted file within limits, before the daemon does.
+pub(crate) fn read_file() -> Result<ExitCode, CliError> {
+    starling_http::trial_main()?;
+    Ok(ExitCode::SUCCESS)
+}
+
 /// One task of the demo.
 pub(crate) fn digest(args: Vec<OsString>) -> Result<ExitCode, CliError> {
     let [list, results] = args.as_slice() else {

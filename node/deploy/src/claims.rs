@@ -11,17 +11,20 @@ use crate::{DeployError, Deployer};
 type Users = BTreeMap<String, BTreeSet<String>>;
 
 impl Deployer<'_> {
-    /// Replaces the volume of each claim by its unscoped predecessor, if only that exists and belongs to the project.
+    /// Replaces the volume of each claim by its unscoped predecessor, if only that exists and belongs to the project. In
+    /// the `confined` projects, the caller may use no volume whose owner is unknown.
     pub(crate) async fn keep_claimed_volumes(
         &self,
         desired: &mut DesiredJobs,
+        confined: &BTreeSet<String>,
     ) -> Result<(), DeployError> {
         if desired.claims.is_empty() {
             return Ok(());
         }
         let volumes = self.client.volumes().await?;
         self.silent(&volumes.silent);
-        let exists = |name: &String| volumes.items.iter().any(|volume| volume.name == *name);
+        let names: BTreeSet<&String> = volumes.items.iter().map(|volume| &volume.name).collect();
+        let exists = |name: &String| names.contains(name);
         let mut claims = desired.claims.clone();
         claims.retain(|scoped, bare| !exists(scoped) && exists(bare));
         if claims.is_empty() {
@@ -41,7 +44,7 @@ impl Deployer<'_> {
             }
         }
         let jobs = desired.jobs.iter_mut().map(|one| &mut one.job).collect();
-        for warning in keep(jobs, &claims, &users) {
+        for warning in keep(jobs, &claims, &users, confined) {
             self.warn(&warning);
         }
         Ok(())
@@ -57,6 +60,7 @@ fn keep(
     mut jobs: Vec<&mut JobRequest>,
     claims: &BTreeMap<String, String>,
     users: &Users,
+    confined: &BTreeSet<String>,
 ) -> BTreeSet<String> {
     let mut warnings = BTreeSet::new();
     for job in &mut jobs {
@@ -67,6 +71,7 @@ fn keep(
             };
             let is_own = match users.get(bare) {
                 Some(projects) => projects.contains(&project),
+                None if confined.contains(&project) => false,
                 // Without a job to show the owner, the volume must not go to one of several claims by chance.
                 None => claims.values().filter(|other| *other == bare).count() == 1,
             };
@@ -111,7 +116,12 @@ mod tests {
                 .or_default()
                 .insert((*user).to_owned());
         }
-        let warnings = keep(jobs.iter_mut().collect(), &claims.collect(), &all);
+        let warnings = keep(
+            jobs.iter_mut().collect(),
+            &claims.collect(),
+            &all,
+            &["confined".to_owned()].into(),
+        );
         assert_eq!(warnings.len(), projects.len());
         jobs.into_iter().flat_map(|job| job.volumes).collect()
     }
@@ -123,7 +133,7 @@ mod tests {
         for (users, expected) in [(used, "data:/data"), (Users::new(), "/srv:/data")] {
             let mut job = JobRequest::new(["true"]);
             job.volumes.push("/srv:/data".to_owned());
-            keep(vec![&mut job], &claims, &users);
+            keep(vec![&mut job], &claims, &users, &BTreeSet::new());
             assert_eq!(job.volumes, [expected]);
         }
     }
@@ -138,6 +148,8 @@ mod tests {
         assert_eq!(volumes(&["live", "staging"], &["live"]), [old, staging]);
         assert_eq!(volumes(&["staging"], &["live"]), [staging]);
         assert_eq!(volumes(&["live"], &[]), [old]);
+        assert_eq!(volumes(&["confined"], &["confined"]), [old]);
+        assert_eq!(volumes(&["confined"], &[]), ["confined_data:/data:ro"]);
         assert_eq!(volumes(&["live", "staging"], &[]), [live, staging]);
     }
 }

@@ -46,7 +46,7 @@ pub(crate) fn if_supported<T>(result: Result<T, ClientError>) -> Result<Option<T
 }
 
 /// Takes the position of a job out of the field of a declaration's error.
-fn take_position(error: &mut ClientError) -> Option<usize> {
+pub(crate) fn take_position(error: &mut ClientError) -> Option<usize> {
     let ClientError::Refused(error) = error else {
         return None;
     };

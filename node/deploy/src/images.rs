@@ -1,5 +1,7 @@
 //! Detects new images under the names that running jobs use.
 
+use std::collections::BTreeMap;
+
 use futures::future::try_join_all;
 use starling_api::{Client, ClientError, JobDetail, JobState, codes};
 use starling_jobfile::desired_jobs::DesiredJob;
@@ -14,24 +16,37 @@ pub(crate) async fn with_newer_ids(
     wanted: &[DesiredJob],
     existing: &[JobDetail],
 ) -> Result<Vec<DesiredJob>, ClientError> {
-    let mut jobs = wanted.to_vec();
+    let (mut jobs, mut wanted) = (wanted.to_vec(), wanted.iter());
+    let mut named: BTreeMap<_, Vec<&JobDetail>> = BTreeMap::new();
+    for job in existing {
+        named
+            .entry((Some(&*job.summary.project), &*job.summary.name))
+            .or_default()
+            .push(job);
+    }
     for batch in jobs.chunks_mut(CONCURRENT_CHECKS) {
-        let checks = try_join_all(batch.iter_mut().map(|one| check(client, one, existing)));
+        let checks = try_join_all(
+            batch
+                .iter_mut()
+                .zip(wanted.by_ref())
+                .map(|(one, original)| {
+                    let same = named.get(&(original.job.project.as_deref(), original.name()));
+                    check(client, one, same.map_or(&[][..], Vec::as_slice))
+                }),
+        );
         checks.await?;
     }
     Ok(jobs)
 }
 
+/// `existing` has the jobs with the name of `one`.
 async fn check(
     client: &Client,
     one: &mut DesiredJob,
-    existing: &[JobDetail],
+    existing: &[&JobDetail],
 ) -> Result<(), ClientError> {
     let current = existing
         .iter()
-        .filter(|job| {
-            Some(&job.summary.project) == one.job.project.as_ref() && job.summary.name == one.name()
-        })
         .min_by_key(|job| job.summary.state != JobState::Active)
         .filter(|job| job.spec.image == one.job.image);
     if let (Some(current), Some(name)) = (current, &mut one.job.image) {

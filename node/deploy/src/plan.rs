@@ -253,11 +253,12 @@ impl Plan {
             let same = by_name.remove(&(project, one.name())).unwrap_or_default();
             steps.push(step(one, &same));
         }
+        let off: BTreeSet<_> = off
+            .iter()
+            .map(|it| (it.job.project.as_deref(), it.name()))
+            .collect();
         for ((project, name), jobs) in by_name {
-            let is_this = |off: &DesiredJob| {
-                off.name() == name && off.job.project.as_deref() == Some(project)
-            };
-            let is_off = off.iter().any(is_this);
+            let is_off = off.contains(&(Some(project), name));
             for job in jobs.into_iter().filter(|job| runs(&job.summary)) {
                 steps.push(Step {
                     name: name.to_owned(),
@@ -386,8 +387,11 @@ fn choose_namesake(wanted: &DesiredJob, existing: &mut Vec<JobDetail>) -> Result
     let is_namesake = |job: &JobDetail| {
         job.summary.project.is_empty() && job.summary.name == wanted.name() && runs(&job.summary)
     };
+    if wanted.job.project.as_deref() != Some("") {
+        return Ok(());
+    }
     let namesakes: Vec<_> = existing.iter().filter(|job| is_namesake(job)).collect();
-    if wanted.job.project.as_deref() != Some("") || namesakes.len() < 2 {
+    if namesakes.len() < 2 {
         return Ok(());
     }
     let same = namesakes

@@ -438,7 +438,7 @@ pub(crate) fn duration(time: Duration) -> String {
 }
 
 /// Names a job by its name, or else by its position in the file.
-fn named(at: usize, wanted: &DesiredJob) -> String {
+pub(crate) fn named(at: usize, wanted: &DesiredJob) -> String {
     match wanted.name() {
         "" => format!("job {} of the file", at + 1),
         name => format!("job {}", plain(name)),

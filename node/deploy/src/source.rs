@@ -9,16 +9,20 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use starling_api::text::plain;
-use starling_api::{ClientError, DeployEvent, DeployEventKind, NodeState, NodeView, SourceFile};
+use starling_api::{
+    ClientError, DeployEvent, DeployEventKind, NodeState, NodeView, Permission, SourceFile,
+};
 use starling_content::Packed;
 use starling_jobfile::compose::{self, Asked};
 use starling_jobfile::desired_jobs::{DesiredJob, DesiredJobs};
 use starling_jobfile::redact::without_secrets;
-use starling_jobfile::{job_file, kube};
+use starling_jobfile::{Budget, job_file, kube};
 use starling_request::fill_in_time_zone;
-use toml::de::DeTable;
 
 use crate::{DeployError, Deployer, run_once};
+
+/// Maximum length of the project and the node that the caller specifies, in bytes. Each job gets a copy.
+const MAX_OPTION: usize = 1024;
 
 /// The text of a file.
 #[derive(Debug)]
@@ -28,6 +32,14 @@ struct Input {
     text: String,
     /// Project name to use if the file sets none.
     default_project: Option<String>,
+}
+
+/// The reason why a file is fitted to the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Predict,
+    Plan,
+    Apply,
 }
 
 /// The parsed files of one command.
@@ -41,6 +53,7 @@ pub struct Source {
     /// The texts, without secret values.
     pub(crate) files: Vec<SourceFile>,
     pasted: bool,
+    has_manifests: bool,
     /// The job files, each with the positions of its jobs in `wanted`.
     job_files: Vec<(Input, Range<usize>)>,
 }
@@ -58,6 +71,14 @@ impl Source {
 
     /// Parses files of one format.
     fn parse_all(inputs: Vec<Input>, asked: Asked<'_>) -> Result<Self, DeployError> {
+        if [asked.project, asked.on]
+            .iter()
+            .flatten()
+            .any(|it| it.len() > MAX_OPTION)
+        {
+            let text = "the name of the project or the node is too long; use a shorter one";
+            return Err(DeployError::Usage(text.to_owned()));
+        }
         let (yaml, toml): (Vec<_>, Vec<_>) = inputs
             .into_iter()
             .partition(|it| is_yaml(Path::new(&it.name), &it.text));
@@ -67,31 +88,16 @@ impl Source {
             return Err(DeployError::Usage(text));
         }
         let first = yaml.iter().chain(&toml).next();
-        let texts = yaml
-            .iter()
-            .filter_map(|it| Some((it, without_secrets(&it.text)?)))
-            .chain(toml.iter().map(|it| (it, it.text.clone())));
-        let files = texts.map(|(input, text)| {
-            let mut file = SourceFile::default();
-            (file.name, file.text) = (
-                Path::new(&input.name)
-                    .file_name()
-                    .unwrap_or_default()
-                    .to_string_lossy()
-                    .into_owned(),
-                text,
-            );
-            file
-        });
         let mut source = Self {
-            files: files.collect(),
+            files: Vec::new(),
             name: first.map(|it| it.name.clone()).unwrap_or_default(),
             wanted: DesiredJobs::default(),
             projects: BTreeSet::new(),
             pasted: asked.pasted,
+            has_manifests: yaml.iter().any(|it| kube::is_manifest(&it.text)),
             job_files: Vec::new(),
         };
-        let is_compose = toml.is_empty() && !yaml.iter().any(|it| kube::is_manifest(&it.text));
+        let is_compose = toml.is_empty() && !source.has_manifests;
         if !is_compose && !asked.env_files.is_empty() {
             let text = format!(
                 "{} is not a Compose file and has no variables; omit --env-file",
@@ -124,6 +130,7 @@ impl Source {
             }
         }
         source.add_job_files(toml, asked)?;
+        source.keep_texts(&yaml);
         check_unique_names(&source.name, &source.wanted.jobs)?;
         let jobs = source.wanted.jobs.iter().chain(&source.wanted.off);
         source
@@ -132,9 +139,33 @@ impl Source {
         Ok(source)
     }
 
+    /// Stores the texts for the project's history. All of them or none are kept.
+    fn keep_texts(&mut self, yaml: &[Input]) {
+        let budget = Budget::default();
+        let yaml = yaml
+            .iter()
+            .map(|it| Some((it, without_secrets(&it.text, &budget)?)));
+        let toml = self
+            .job_files
+            .iter()
+            .map(|(it, _)| Some((it, it.text.clone())));
+        let files = yaml.chain(toml).map(|it| {
+            let ((input, text), mut file) = (it?, SourceFile::default());
+            let name = Path::new(&input.name).file_name().unwrap_or_default();
+            (file.name, file.text) = (name.to_string_lossy().into_owned(), text);
+            Some(file)
+        });
+        self.files = files.collect::<Option<_>>().unwrap_or_default();
+    }
+
+    /// The memory that the files and their jobs take, in bytes. It is an estimate on the high side.
+    pub fn size(&self) -> usize {
+        self.wanted.size + self.files.iter().map(|it| it.text.len()).sum::<usize>()
+    }
+
     /// Adds the jobs of TOML files, or reports the errors of all files.
     fn add_job_files(&mut self, inputs: Vec<Input>, asked: Asked<'_>) -> Result<(), DeployError> {
-        let mut errors = Vec::new();
+        let (mut errors, budget) = (Vec::new(), Budget::default());
         for input in inputs {
             let default_project = input.default_project.as_deref();
             match parse_job_file(
@@ -144,6 +175,7 @@ impl Source {
                     default_project,
                     ..asked
                 },
+                &budget,
             ) {
                 Ok((wanted, emptied)) => {
                     let start = self.wanted.jobs.len();
@@ -156,6 +188,7 @@ impl Source {
                 Err(error) => return Err(error),
             }
         }
+        self.wanted.size += budget.size();
         match errors.is_empty() {
             true => Ok(()),
             false => Err(DeployError::Usage(errors.join("\n"))),
@@ -165,7 +198,7 @@ impl Source {
     /// Replaces the jobs' input files by their hashes, and returns the contents to upload. Secret values are not among
     /// them.
     pub async fn prepare_files(&mut self) -> Result<Vec<Arc<Packed>>, DeployError> {
-        let (mut contents, mut errors) = (Vec::new(), Vec::new());
+        let (mut contents, mut errors, mut reported) = (Vec::new(), Vec::new(), BTreeSet::new());
         for (at, one) in self.wanted.jobs.iter_mut().enumerate() {
             crate::secrets::withhold(one);
             // The other readers have resolved their paths.
@@ -174,7 +207,7 @@ impl Source {
             let beside = (!self.pasted).then(|| beside.unwrap_or_else(|| Path::new("")));
             match crate::files::prepare(&mut one.job, beside).await {
                 Ok(packed) => contents.extend(packed),
-                Err(DeployError::Usage(text)) if errors.contains(&text) => {}
+                Err(DeployError::Usage(text)) if !reported.insert(text.clone()) => {}
                 Err(DeployError::Usage(text)) => errors.push(text),
                 Err(error) => return Err(error),
             }
@@ -192,13 +225,13 @@ impl Source {
         }
     }
 
-    /// Expands the jobs that run once per node, finds the versions of their secrets, and reports the warnings that
-    /// depend on the cluster. It changes nothing in the cluster.
+    /// Expands the jobs that run once per node, checks the caller's permissions, finds the versions of secrets, and
+    /// reports the warnings that depend on the cluster. It changes nothing in the cluster.
     pub fn fit_to_cluster<'f>(
         &'f mut self,
         deployer: Deployer<'f>,
     ) -> BoxFuture<'f, Result<(), DeployError>> {
-        Box::pin(async move { self.fit(deployer, false).await })
+        Box::pin(async move { self.fit(deployer, Purpose::Plan).await })
     }
 
     /// Like [`Self::fit_to_cluster`], but also stores the file's secrets, so that its jobs can be submitted.
@@ -206,12 +239,32 @@ impl Source {
         &'f mut self,
         deployer: Deployer<'f>,
     ) -> BoxFuture<'f, Result<(), DeployError>> {
-        Box::pin(async move { self.fit(deployer, true).await })
+        Box::pin(async move { self.fit(deployer, Purpose::Apply).await })
     }
 
-    async fn fit(&mut self, deployer: Deployer<'_>, stores: bool) -> Result<(), DeployError> {
+    /// Like [`Self::fit_to_cluster`], but the caller need not be allowed to apply the file.
+    pub fn fit_to_predict<'f>(
+        &'f mut self,
+        deployer: Deployer<'f>,
+    ) -> BoxFuture<'f, Result<(), DeployError>> {
+        Box::pin(async move { self.fit(deployer, Purpose::Predict).await })
+    }
+
+    async fn fit(&mut self, deployer: Deployer<'_>, purpose: Purpose) -> Result<(), DeployError> {
+        let (stores, restrictions) = (purpose == Purpose::Apply, deployer.restrictions().await?);
         deployer.check_namesakes(&self.wanted.jobs, stores).await?;
-        deployer.keep_claimed_volumes(&mut self.wanted).await?;
+        if self.has_manifests {
+            let mut confined = deployer.isolate_pods(&mut self.wanted).await?;
+            if restrictions
+                .as_ref()
+                .is_none_or(|it| it.allow.contains(&Permission::OtherVolumes))
+            {
+                confined.clear();
+            }
+            deployer
+                .keep_claimed_volumes(&mut self.wanted, &confined)
+                .await?;
+        }
         let apart = &self.wanted.apart;
         if !apart.is_empty() && !resolves_container_names(&deployer.client.nodes().await?.items) {
             for warning in apart {
@@ -219,6 +272,9 @@ impl Source {
             }
         }
         run_once::expand(deployer, &mut self.wanted).await?;
+        if restrictions.is_some() && purpose != Purpose::Predict {
+            deployer.check_permissions(self).await?;
+        }
         deployer.settle_secrets(&mut self.wanted, stores).await?;
         let jobs: Vec<_> = self.wanted.jobs.iter().map(|one| &one.job).collect();
         deployer.warn_of_two_nodes(&jobs).await;
@@ -246,8 +302,12 @@ fn parse_job_file(
     name: &str,
     text: &str,
     asked: Asked<'_>,
+    budget: &Budget,
 ) -> Result<(DesiredJobs, Option<String>), DeployError> {
-    let file = job_file::parse(name, text)?;
+    let (file, places) = (
+        job_file::parse_within(name, text, budget)?,
+        job_file::Places::new(name, text),
+    );
     let no_project = || DeployError::NoProject(name.to_owned());
     let project = asked.project.map(str::to_owned);
     let directory = asked
@@ -264,7 +324,7 @@ fn parse_job_file(
     let mut jobs: Vec<DesiredJob> = Vec::new();
     let mut warnings = Vec::new();
     for (at, mut job) in file.jobs.into_iter().enumerate() {
-        let place = |field| job_file::place(name, text, at, field);
+        let place = |field| places.of(at, field);
         let constraint = asked.on.map(|on| format!("name={on}"));
         job.constraints.extend(constraint);
         fill_in_time_zone(&mut job);
@@ -328,7 +388,7 @@ fn check_unique_names(file: &str, jobs: &[DesiredJob]) -> Result<(), DeployError
 
 /// Detects YAML by file name or content. Text that parses as non-empty TOML is always a job file.
 fn is_yaml(file: &Path, text: &str) -> bool {
-    if DeTable::parse(text).is_ok_and(|table| !table.get_ref().is_empty()) {
+    if job_file::is_toml(text) {
         return false;
     }
     // Allow further extensions, as in `compose.yml.txt`.

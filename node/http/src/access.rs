@@ -2,21 +2,20 @@
 //!
 //! ```text
 //!   guard ─ Caller ─ routes: the role of the route ─┬─ project of the object in the path
-//!                                                   └─ handler ─ job: the settings of a deployer's job
+//!                                                   └─ handler ─ checks: the settings, names and hosts of a job
 //! ```
 
 mod caller;
+mod checks;
+mod hosts;
 mod job;
 pub(crate) mod routes;
 
-use starling_api::{
-    ApiError, CredentialKind, JobDetail, Permission, UserRole, choose_node, clipped, codes,
-};
+use starling_api::{ApiError, CredentialKind, JobDetail, Permission, UserRole, choose_node, codes};
 use starling_request::spec_from_request;
-use starling_spec::JobSpec;
-use starling_types::JobId;
 
 pub(crate) use caller::{Caller, Identity};
+pub(crate) use checks::Checks;
 use routes::{Access, JobUse};
 
 use crate::backend::TaskRef;
@@ -66,7 +65,9 @@ pub(crate) async fn authorize(
         Access::Volume => {
             caller.require(UserRole::Deployer)?;
             if role == UserRole::Deployer {
-                check_names(app, caller, &[(Permission::OtherVolumes, "volume", object)]).await?;
+                Checks::new(app, caller)
+                    .name(Permission::OtherVolumes, "volume", object)
+                    .await?;
             }
         }
         Access::Job(used) | Access::Task(used) => {
@@ -98,8 +99,9 @@ async fn use_job(
     };
     let job = app.backend.job(job, false).await?;
     caller.require_deployer_of(&job.summary.project)?;
+    let mut checks = Checks::new(app, caller);
     if matches!(used, JobUse::Run | JobUse::RollBack) {
-        check_existing(caller, &job)?;
+        check_existing(&mut checks, &job).await?;
     }
     let mut earlier = job.summary.update.filter(|_| used == JobUse::RollBack);
     for checked in 0.. {
@@ -113,72 +115,19 @@ async fn use_job(
             found => found?,
         };
         caller.require_deployer_of(&version.summary.project)?;
-        check_existing(caller, &version)?;
+        check_existing(&mut checks, &version).await?;
         earlier = version.summary.update;
     }
     Ok(job.summary.id + &index)
 }
 
-/// Refuses a job that an admin has put into the deployer's project with settings that the deployer lacks.
-fn check_existing(caller: &Caller, job: &JobDetail) -> Result<(), ApiError> {
+/// Refuses a job that an admin has put into the deployer's project with settings that the deployer lacks, and one whose
+/// host another project has published since.
+async fn check_existing(checks: &mut Checks<'_>, job: &JobDetail) -> Result<(), ApiError> {
     let mut request = job.spec.clone();
     // A service can be scaled to a count with which it could not be submitted.
     request.count = request.count.max(1);
-    job::check_settings(caller.user(), &spec_from_request(request)?)
-}
-
-/// Checks that the caller may submit a job.
-pub(crate) async fn check_job(app: &App, caller: &Caller, spec: &JobSpec) -> Result<(), ApiError> {
-    caller.require_project(&spec.project)?;
-    if caller.user().access.role == UserRole::Admin {
-        return Ok(());
-    }
-    job::check_settings(caller.user(), spec)?;
-    check_names(app, caller, &job::shared_names(spec)).await?;
-    // An update stops the replaced job, and a pipeline reads the files of its earlier steps.
-    let others = spec.replaces.iter().chain(spec.pipeline.jobs.values());
-    for id in others.map(JobId::to_string) {
-        let other = app.backend.job(id.parse()?, false).await?;
-        caller.require_project(&other.summary.project)?;
-    }
-    Ok(())
-}
-
-/// Checks that volumes and networks belong to the caller's projects. Each has the permission that waives the check,
-/// its kind and its name.
-async fn check_names(
-    app: &App,
-    caller: &Caller,
-    names: &[(Permission, &str, &str)],
-) -> Result<(), ApiError> {
-    let (user, projects) = (caller.user(), &caller.user().access.projects);
-    let names = names.iter().filter(|it| !user.access.allow.contains(&it.0));
-    let mut known = None;
-    for &(permission, kind, name) in names {
-        let mut owner = job::owner_of(name, projects);
-        // `shop_eu_data` belongs to `shop_eu` if there is such a project.
-        if owner.is_some_and(|owner| owner.len() < name.len()) {
-            if known.is_none() {
-                let jobs = app.backend.jobs().await?.items.into_iter();
-                let listed = jobs.map(|job| job.project).chain(app.projects_of_users());
-                known = Some(listed.chain(projects.iter().cloned()).collect::<Vec<_>>());
-            }
-            owner = job::owner_of(name, known.as_deref().unwrap_or_default());
-        }
-        if !owner.is_some_and(|owner| projects.iter().any(|own| own == owner)) {
-            let example = projects.first().map_or("PROJECT", String::as_str);
-            let text = format!(
-                "{kind} `{}` is outside the projects of user {}",
-                clipped(name),
-                user.name
-            );
-            return Err(forbidden(text).with_remedy(format!(
-                "start its name with `{example}_`, or ask an admin for `--allow {}`",
-                permission.name()
-            )));
-        }
-    }
-    Ok(())
+    checks.settings(&spec_from_request(request)?).await
 }
 
 fn forbidden(text: impl Into<String>) -> ApiError {

@@ -14,10 +14,15 @@ use hyper_util::service::TowerToHyperService;
 use starling_api::authority::{Authority, Proof};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::clients::Slot;
 use crate::tls::{Certificates, HANDSHAKE_RECORD};
 
+/// Maximum time from a TCP connection to the headers of its first request, including the TLS handshake.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time to receive request headers, including idle time between requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks that the credential of a connection is still valid.
@@ -52,6 +57,8 @@ pub(crate) struct Peer {
     pub(crate) transport: Transport,
     /// The credential of the current request, if the membership log lists it.
     proof: Mutex<Option<Proof>>,
+    /// `None` for the Unix socket.
+    slot: Option<Slot>,
 }
 
 impl Peer {
@@ -69,8 +76,9 @@ impl Peer {
         }
     }
 
-    /// Makes the connection end when this credential does.
+    /// Notes that the client is authenticated, and makes the connection end when this credential does.
     pub(crate) fn depend_on(&self, proof: Option<Proof>) {
+        self.slot.iter().for_each(Slot::keep);
         *self.proof.lock().unwrap_or_else(PoisonError::into_inner) = proof;
     }
 
@@ -101,11 +109,19 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) async fn serve_unix(self, stream: UnixStream) -> io::Result<()> {
         let user = format!("unix:{}", user_name(stream.peer_cred()?.uid()));
-        self.serve(stream, Transport::Unix { user }).await
+        self.serve(stream, Transport::Unix { user }, None).await
+    }
+
+    /// Serves a TCP connection until it ends or must give way to another.
+    pub(crate) async fn serve_tcp(self, stream: TcpStream, slot: Slot) -> io::Result<()> {
+        let evicted = slot.evicted.clone();
+        let served = evicted.run_until_cancelled(self.negotiate(stream, slot));
+        served.await.ok_or(io::ErrorKind::ConnectionAborted)?
     }
 
     /// Serves TLS or plain HTTP, depending on the first byte.
-    pub(crate) async fn serve_tcp(self, stream: TcpStream) -> io::Result<()> {
+    async fn negotiate(self, stream: TcpStream, slot: Slot) -> io::Result<()> {
+        let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
         stream.set_nodelay(true)?;
         let (local, from) = (
             stream.local_addr()?,
@@ -118,30 +134,55 @@ impl Server {
             key,
         };
         let mut first = [0];
-        self.in_time(stream.peek(&mut first)).await?;
+        self.in_time(deadline, stream.peek(&mut first)).await?;
         match &self.certificates {
             Some(certificates) if first == [HANDSHAKE_RECORD] => {
-                let (stream, key) = self.in_time(certificates.accept(stream)).await?;
-                self.serve(stream, transport(true, key)).await
+                let (stream, key) = self.in_time(deadline, certificates.accept(stream)).await?;
+                self.serve(stream, transport(true, key), Some((slot, deadline)))
+                    .await
             }
-            _ => self.serve(stream, transport(false, None)).await,
+            _ => {
+                self.serve(stream, transport(false, None), Some((slot, deadline)))
+                    .await
+            }
         }
     }
 
-    async fn in_time<T>(&self, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    async fn in_time<T>(
+        &self,
+        deadline: Instant,
+        step: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
         let step = self.stop.run_until_cancelled(step);
-        let done = tokio::time::timeout(HEADER_TIMEOUT, step).await?;
+        let done = timeout_at(deadline, step).await?;
         done.ok_or(io::ErrorKind::Interrupted)?
     }
 
+    /// A TCP connection has a slot, and a deadline for its first request.
     async fn serve(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         transport: Transport,
+        limits: Option<(Slot, Instant)>,
     ) -> io::Result<()> {
-        let proof = Mutex::default();
-        let peer = Arc::new(Peer { transport, proof });
+        let ((slot, deadline), proof) = (limits.unzip(), Mutex::default());
+        let peer = Arc::new(Peer {
+            transport,
+            proof,
+            slot,
+        });
+        let requested = Notify::new();
+        let late = async {
+            let is_late = match deadline {
+                Some(deadline) => timeout_at(deadline, requested.notified()).await.is_err(),
+                None => false,
+            };
+            if !is_late {
+                std::future::pending::<()>().await;
+            }
+        };
         let service = service_fn(|mut request: Request<Incoming>| {
+            requested.notify_one();
             request.extensions_mut().insert(peer.via());
             request.extensions_mut().insert(Arc::clone(&peer));
             self.service.call(request)
@@ -153,6 +194,7 @@ impl Server {
         tokio::pin!(connection);
         let ended = tokio::select! {
             ended = &mut connection => ended,
+            () = late => return Err(io::ErrorKind::TimedOut.into()),
             // Closing the connection also ends a download or a stream whose client does not read.
             () = peer.revoked(self.authority.as_deref()) => Ok(()),
             () = self.stop.cancelled() => {

@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use starling_api::{ApiError, Client, codes};
+use starling_api::{ApiError, Client, UserRole, codes};
 use tokio_util::sync::CancellationToken;
 
 use crate::access::{Caller, Identity};
+use crate::memory::Reservation;
 
 /// Maximum number of concurrent operations.
 const MAX_OPERATIONS: usize = 16;
+/// Maximum number of those of one deployer.
+const MAX_PER_DEPLOYER: usize = 8;
 
 pub(crate) struct Deployments {
     /// A client of the daemon's own socket, so that these operations take the same path as the command line's.
@@ -24,6 +27,8 @@ pub(crate) struct Deployments {
 pub(crate) struct Operation {
     /// Its requests have the role of the operation's user, and are audited under that name.
     pub(crate) client: Client,
+    /// The memory of its file.
+    pub(crate) memory: Option<Reservation>,
     deployments: Arc<Deployments>,
     ticket: Vec<u8>,
 }
@@ -57,9 +62,18 @@ impl Deployments {
             let text = format!("this node is already running {MAX_OPERATIONS} deployments");
             return Err(ApiError::new(codes::BUSY, text).with_remedy("retry when one has finished"));
         }
+        let own = running.values().filter(|it| it.user.name == caller.name());
+        if caller.user().access.role != UserRole::Admin && own.count() >= MAX_PER_DEPLOYER {
+            let text = format!(
+                "user {} is already running {MAX_PER_DEPLOYER} deployments on this node",
+                caller.name()
+            );
+            return Err(ApiError::new(codes::BUSY, text).with_remedy("retry when one has finished"));
+        }
         running.insert(ticket.clone().into_bytes(), caller.identity().clone());
         Ok(Operation {
             client: self.client.clone().with_ticket(&ticket),
+            memory: None,
             deployments: Arc::clone(self),
             ticket: ticket.into_bytes(),
         })
@@ -152,6 +166,13 @@ mod tests {
         assert!(lock("shop").is_err());
         drop(down);
         assert!(lock("shop").is_ok());
+
+        let mut deployer = Identity::of_node("ci", None);
+        deployer.user.access.role = UserRole::Deployer;
+        let deployer = Caller::new(deployer, true);
+        let operations: Vec<_> = std::iter::from_fn(|| deployments.admit(&deployer).ok()).collect();
+        assert_eq!(operations.len(), MAX_PER_DEPLOYER);
+        drop(operations);
 
         let caller = Caller::new(Identity::of_node("unix:root", None), true);
         let operations: Vec<_> = std::iter::from_fn(|| deployments.admit(&caller).ok()).collect();

@@ -118,7 +118,8 @@ impl Drop for Entry<'_> {
         let action = match self.audited {
             Audited::Change(action) => action,
             Audited::Routine(action) if is_refused => action,
-            Audited::Routine(_) | Audited::Read => return,
+            Audited::Preview(action) if self.result != "ok" => action,
+            Audited::Routine(_) | Audited::Preview(_) | Audited::Read => return,
         };
         let caller = self.caller.as_ref();
         let object = match self.audited {

@@ -11,6 +11,7 @@
 
 mod access;
 pub mod backend;
+mod clients;
 mod connection;
 mod deployments;
 mod erased;
@@ -18,7 +19,9 @@ mod error;
 mod extract;
 mod guard;
 mod listen;
+mod memory;
 mod page;
+mod reader;
 mod reply;
 mod router;
 mod routes;
@@ -33,6 +36,8 @@ pub use backend::{
 };
 pub use error::HttpError;
 pub use listen::{HttpConfig, Listeners};
+#[doc(hidden)]
+pub use reader::trial_main;
 pub use router::openapi;
 pub use starling_request as submit;
 pub use submit::{request_from_spec, spec_from_request};

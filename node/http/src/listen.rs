@@ -19,18 +19,20 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::backend::Backend;
+use crate::clients::{Clients, Slot};
 use crate::connection::Server;
 use crate::deployments::Deployments;
 use crate::erased::ErasedBackend;
 use crate::error::HttpError;
 use crate::guard::Secret;
+use crate::memory::Memory;
+use crate::reader::Reader;
 use crate::router::router;
 use crate::state::{App, WebUiListener};
 use crate::tls::Certificates;
 use crate::token;
 
-/// Maximum number of concurrent connections per listener, so that TCP clients cannot block the Unix socket. Further
-/// connections wait.
+/// Maximum number of concurrent connections to the Unix socket. Further connections wait.
 const MAX_CONNECTIONS: usize = 1024;
 /// Maximum time for running requests to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -63,6 +65,7 @@ pub struct Listeners {
     tcp: Option<Tcp>,
     certificates: Option<Arc<Certificates>>,
     host_names: Vec<String>,
+    program: Option<PathBuf>,
 }
 
 /// A TCP listener and its token.
@@ -104,6 +107,7 @@ impl Listeners {
             tcp,
             certificates: None,
             host_names: Vec::new(),
+            program: None,
         })
     }
 
@@ -127,6 +131,12 @@ impl Listeners {
         })?;
         self.certificates = Some(Arc::new(certificates));
         Ok(())
+    }
+
+    /// Has a child process with limits read each pasted file first. `program` is `starling`.
+    #[doc(hidden)]
+    pub fn try_files_with(&mut self, program: PathBuf) {
+        self.program = Some(program);
     }
 
     /// Returns the path of the Unix socket.
@@ -172,6 +182,8 @@ impl Listeners {
                 backend,
                 web_ui: WebUiListener(web_ui),
                 deployments: Arc::new(Deployments::new(Client::unix(&self.socket))),
+                memory: Memory::default(),
+                reader: Reader::new(self.program.take()),
                 stop: stop.clone(),
                 secret: secret.clone(),
                 authority: authority.clone(),
@@ -183,22 +195,23 @@ impl Listeners {
                 certificates: self.certificates.take(),
                 stop: stop.clone(),
             };
-            let [unix_permits, tcp_permits] =
-                [(); 2].map(|()| Arc::new(Semaphore::new(MAX_CONNECTIONS)));
+            let (permits, clients) = (
+                Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+                Clients::default(),
+            );
             let connections = TaskTracker::new();
             loop {
-                let unix = async { Ok(Accepted::Unix(self.unix.accept().await?.0)) };
                 let accepted = tokio::select! {
                     () = stop.cancelled() => break,
-                    accepted = admit(&unix_permits, unix) => accepted,
-                    accepted = admit(&tcp_permits, accept(self.tcp.as_ref())) => accepted,
+                    accepted = accept_unix(&self.unix, &permits) => accepted,
+                    accepted = accept_tcp(self.tcp.as_ref(), &clients) => accepted,
                     Some(answer) = asked.recv() => {
                         // The client may have disconnected.
                         let _ = answer.send(self.page(&secret).await);
                         continue;
                     }
                 };
-                let ((accepted, permit), server) = match accepted {
+                let (accepted, server) = match accepted {
                     Ok(accepted) => (accepted, server.clone()),
                     Err(error) => {
                         // Out of file descriptors, or the client has disconnected.
@@ -208,10 +221,11 @@ impl Listeners {
                     }
                 };
                 connections.spawn(async move {
-                    let _permit = permit;
                     let served = match accepted {
-                        Accepted::Unix(stream) => server.serve_unix(stream).await,
-                        Accepted::Tcp(stream) => Box::pin(server.serve_tcp(stream)).await,
+                        Accepted::Unix(stream, _permit) => server.serve_unix(stream).await,
+                        Accepted::Tcp(stream, slot) => {
+                            Box::pin(server.serve_tcp(stream, slot)).await
+                        }
                     };
                     if let Err(error) = served {
                         tracing::debug!(%error, "API connection failed");
@@ -243,24 +257,31 @@ impl Listeners {
 }
 
 enum Accepted {
-    Unix(tokio::net::UnixStream),
-    Tcp(tokio::net::TcpStream),
+    Unix(tokio::net::UnixStream, OwnedSemaphorePermit),
+    Tcp(tokio::net::TcpStream, Slot),
 }
 
 /// Accepts a connection when there is a permit for it.
-async fn admit(
-    permits: &Arc<Semaphore>,
-    accept: impl Future<Output = io::Result<Accepted>>,
-) -> io::Result<(Accepted, OwnedSemaphorePermit)> {
+async fn accept_unix(unix: &UnixListener, permits: &Arc<Semaphore>) -> io::Result<Accepted> {
     let permit = Arc::clone(permits).acquire_owned().await;
-    Ok((accept.await?, permit.map_err(io::Error::other)?))
+    Ok(Accepted::Unix(
+        unix.accept().await?.0,
+        permit.map_err(io::Error::other)?,
+    ))
 }
 
-async fn accept(tcp: Option<&Tcp>) -> io::Result<Accepted> {
+/// Accepts a connection, and closes those that exceed a limit.
+async fn accept_tcp(tcp: Option<&Tcp>, clients: &Clients) -> io::Result<Accepted> {
     let Some(tcp) = tcp else {
         return std::future::pending().await;
     };
-    Ok(Accepted::Tcp(tcp.listener.accept().await?.0))
+    loop {
+        let (stream, from) = tcp.listener.accept().await?;
+        match clients.admit(from.ip()) {
+            Some(slot) => return Ok(Accepted::Tcp(stream, slot)),
+            None => tracing::debug!(%from, "too many API connections"),
+        }
+    }
 }
 
 async fn open_tcp(addr: SocketAddr, data_dir: &Path) -> Result<Tcp, HttpError> {

@@ -223,8 +223,7 @@ mod tests {
     #[test]
     fn every_change_is_audited_and_needs_more_than_a_viewer() {
         for (route, access, audited) in ROUTES {
-            let is_read =
-                route.starts_with("GET ") || ["POST /v1/estimate", "POST /v1/plan"].contains(route);
+            let is_read = route.starts_with("GET ") || *route == "POST /v1/estimate";
             assert!(
                 is_read || (*access != Access::Viewer && *audited != Audited::Read),
                 "{route}"

@@ -11,12 +11,16 @@ use crate::deployments::Deployments;
 use crate::erased::ErasedBackend;
 use crate::error::HttpError;
 use crate::guard::Secret;
+use crate::memory::Memory;
+use crate::reader::Reader;
 
 #[derive(Clone)]
 pub(crate) struct App {
     pub(crate) backend: Arc<dyn ErasedBackend>,
     pub(crate) web_ui: WebUiListener,
     pub(crate) deployments: Arc<Deployments>,
+    pub(crate) memory: Memory,
+    pub(crate) reader: Reader,
     /// Ends streams when the daemon stops.
     pub(crate) stop: CancellationToken,
     pub(crate) secret: Secret,

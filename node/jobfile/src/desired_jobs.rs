@@ -22,6 +22,8 @@ pub struct DesiredJobs {
     pub warnings: Vec<String>,
     /// Warnings that apply only to clusters without cross-node name resolution.
     pub apart: Vec<String>,
+    /// The memory that reading the files has taken, in bytes.
+    pub size: usize,
 }
 
 /// Limits by resource name.

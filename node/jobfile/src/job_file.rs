@@ -1,16 +1,24 @@
 //! Job files: a job in TOML, or several in tables `[[job]]`. Errors name the file, the line and the key.
 
+use std::cell::OnceCell;
+
 use serde::Deserialize;
 use starling_api::{ApiError, JobRequest};
 use starling_request::spec_from_request;
 use toml::de::{DeTable, DeValue};
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
 
 use crate::JobFileError;
+use crate::budget::{self, Budget, VALUE};
 use crate::compose::words;
 use crate::nearest::nearest;
+use crate::validation::MAX_ERRORS;
 
 /// The table of a file with several jobs.
 const JOB: &str = "job";
+/// The size of a table in the parser, in bytes.
+const TABLE: usize = 1 << 10;
 
 /// A file with several jobs.
 #[derive(Deserialize)]
@@ -31,14 +39,48 @@ pub struct JobFile {
     pub project: Option<String>,
 }
 
+/// Accounts for the memory that the parser will take, because it cannot be interrupted.
+fn admit(text: &str, budget: &Budget) -> bool {
+    let size = |kind| match kind {
+        // Each can become a job.
+        TokenKind::LeftCurlyBracket | TokenKind::LeftSquareBracket => 3 * TABLE,
+        TokenKind::Dot => TABLE,
+        TokenKind::Equals | TokenKind::Comma => 4 * VALUE,
+        _ => VALUE,
+    };
+    budget.admit(text)
+        && Source::new(text)
+            .lex()
+            .all(|token| budget.take(size(token.kind())))
+}
+
+/// Whether `text` is TOML with at least one key, and within the budget.
+pub fn is_toml(text: &str) -> bool {
+    admit(text, &Budget::default())
+        && DeTable::parse(text).is_ok_and(|table| !table.get_ref().is_empty())
+}
+
 /// The jobs in `text`, which was read from `file`.
 pub fn parse(file: &str, text: &str) -> Result<JobFile, JobFileError> {
+    parse_within(file, text, &Budget::default())
+}
+
+/// Like [`parse`], for one of several files that share a budget.
+pub fn parse_within(file: &str, text: &str, budget: &Budget) -> Result<JobFile, JobFileError> {
+    let check_budget = || {
+        budget.check().map_err(|excess| JobFileError::Unreadable {
+            file: file.to_owned(),
+            problem: excess.to_string(),
+        })
+    };
+    admit(text, budget);
+    check_budget()?;
     let in_tables = is_several(text);
     let mut project = None;
     let jobs = if in_tables {
         toml::from_str::<Several>(text).map(|mut several| {
             for job in &mut several.job {
-                if job.project.is_none() {
+                if job.project.is_none() && budget.take_copy(&several.project) {
                     job.project.clone_from(&several.project);
                 }
             }
@@ -53,10 +95,13 @@ pub fn parse(file: &str, text: &str) -> Result<JobFile, JobFileError> {
         file: file.to_owned(),
         problem: explain_error(&error, text),
     })?;
+    budget.take_each(jobs.len(), budget::JOB / 2);
+    check_budget()?;
+    let places = Places::new(file, text);
     let check = |(at, job): (usize, &JobRequest)| {
         if job.command.is_empty() && job.image.is_none() && job.vm.is_none() {
             return Err(JobFileError::Invalid {
-                place: place(file, text, at, None),
+                place: places.of(at, None),
                 problem:
                     "the job has no `command`, `image` or [vm]; set one, for example command = [\"sleep\", \"5\"]"
                         .to_owned(),
@@ -74,7 +119,7 @@ pub fn parse(file: &str, text: &str) -> Result<JobFile, JobFileError> {
         spec_from_request(checked)
             .map(drop)
             .map_err(|error| JobFileError::Invalid {
-                place: place(file, text, at, error.field.as_deref()),
+                place: places.of(at, error.field.as_deref()),
                 problem: error.to_string(),
             })
     };
@@ -82,6 +127,7 @@ pub fn parse(file: &str, text: &str) -> Result<JobFile, JobFileError> {
         .iter()
         .enumerate()
         .filter_map(|it| check(it).err())
+        .take(MAX_ERRORS)
         .collect();
     if !errors.is_empty() {
         return Err(JobFileError::Several(errors));
@@ -191,43 +237,64 @@ fn suggest_list(error: &toml::de::Error, text: &str) -> Option<String> {
 
 /// Formats an error found after parsing, prefixed with its location in the job at index `at`.
 pub fn locate(file: &str, text: &str, at: usize, error: &ApiError) -> String {
-    let place = place(file, text, at, error.field.as_deref());
+    let place = Places::new(file, text).of(at, error.field.as_deref());
     format!("{place}: {error}")
-}
-
-/// Returns `FILE:LINE` for a field of the job at index `at`. Falls back to the start of the job's `[[job]]` table, then
-/// to the file name alone.
-pub fn place(file: &str, text: &str, at: usize, field: Option<&str>) -> String {
-    line_of(text, at, field).map_or_else(|| file.to_owned(), |line| format!("{file}:{line}"))
 }
 
 fn is_several(text: &str) -> bool {
     DeTable::parse(text).is_ok_and(|table| table.get_ref().contains_key(JOB))
 }
 
-/// Returns the 1-based line of a field or a job.
-fn line_of(text: &str, at: usize, field: Option<&str>) -> Option<usize> {
-    let field = field.and_then(|field| field.split(['.', '[']).next());
-    let root = DeTable::parse(text).ok()?;
-    let several = root.get_ref().get(JOB).map(|jobs| match jobs.get_ref() {
-        DeValue::Array(jobs) => jobs.get(at),
-        _ => None,
-    });
-    let (table, begin) = match several {
-        None => (root.get_ref(), None),
-        Some(job) => {
-            let job = job?;
-            let DeValue::Table(table) = job.get_ref() else {
-                return None;
-            };
-            (table, Some(job.span().start))
-        }
-    };
-    let key = table
-        .iter()
-        .find(|(key, _)| Some(key.get_ref().as_ref()) == field);
-    let start = key.map(|(key, _)| key.span().start).or(begin)?;
-    Some(1 + text.get(..start)?.matches('\n').count())
+/// Finds the lines of jobs and their fields. The file is parsed once, when the first one is needed.
+pub struct Places<'a> {
+    file: &'a str,
+    text: &'a str,
+    /// The root table, and the offsets of the line feeds.
+    parsed: OnceCell<Option<(DeTable<'a>, Vec<usize>)>>,
+}
+
+impl<'a> Places<'a> {
+    /// `text` must have been accepted by the budget.
+    pub const fn new(file: &'a str, text: &'a str) -> Self {
+        let parsed = OnceCell::new();
+        Self { file, text, parsed }
+    }
+
+    /// Returns `FILE:LINE` for a field of the job at index `at`. Falls back to the start of the job's `[[job]]` table,
+    /// then to the file name alone.
+    pub fn of(&self, at: usize, field: Option<&str>) -> String {
+        let file = self.file;
+        self.line(at, field)
+            .map_or_else(|| file.to_owned(), |line| format!("{file}:{line}"))
+    }
+
+    fn line(&self, at: usize, field: Option<&str>) -> Option<usize> {
+        let parsed = self.parsed.get_or_init(|| {
+            let ends = self.text.match_indices('\n').map(|(at, _)| at);
+            Some((DeTable::parse(self.text).ok()?.into_inner(), ends.collect()))
+        });
+        let (root, ends) = parsed.as_ref()?;
+        let field = field.and_then(|field| field.split(['.', '[']).next());
+        let several = root.get(JOB).map(|jobs| match jobs.get_ref() {
+            DeValue::Array(jobs) => jobs.get(at),
+            _ => None,
+        });
+        let (table, begin) = match several {
+            None => (root, None),
+            Some(job) => {
+                let job = job?;
+                let DeValue::Table(table) = job.get_ref() else {
+                    return None;
+                };
+                (table, Some(job.span().start))
+            }
+        };
+        let key = table
+            .iter()
+            .find(|(key, _)| Some(key.get_ref().as_ref()) == field);
+        let start = key.map(|(key, _)| key.span().start).or(begin)?;
+        Some(1 + ends.partition_point(|end| *end < start))
+    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 
 #![doc(hidden)]
 
+mod budget;
 pub mod compose;
 pub mod desired_jobs;
 pub mod export;
@@ -14,5 +15,7 @@ pub mod nearest;
 pub mod redact;
 mod reservation;
 pub mod text_file;
+mod validation;
 
+pub use budget::Budget;
 pub use file_error::{JobFileError, needs_client};

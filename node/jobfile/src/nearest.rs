@@ -2,10 +2,12 @@
 
 /// Minimum Jaro-Winkler similarity for a suggestion.
 const MIN_SIMILARITY: f64 = 0.8;
+/// Maximum length of a word that gets a suggestion, in bytes.
+const MAX_WORD: usize = 256;
 
 /// Returns the known name most similar to `word`, if any is similar enough.
 pub fn nearest(word: &str, known: impl Iterator<Item = String>) -> Option<String> {
-    let word = word.to_lowercase();
+    let word = (word.len() <= MAX_WORD).then(|| word.to_lowercase())?;
     known
         .map(|name| (strsim::jaro_winkler(&word, &name), name))
         .filter(|(likeness, _)| *likeness >= MIN_SIMILARITY)

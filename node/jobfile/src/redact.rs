@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use crate::budget::Budget;
 use crate::compose::yaml::{self, Merge, Node, Value};
 
 /// The only item of the list that replaces a value.
@@ -19,9 +20,9 @@ pub(crate) fn is_placeholder(node: &Node) -> bool {
 }
 
 /// The text without secret values. A file that has some is written again from its tree, because a value may be spread
-/// over lines or come from an anchor. `None` if it is not YAML.
-pub fn without_secrets(text: &str) -> Option<String> {
-    let (mut documents, mut values) = (yaml::documents(text).ok()?, BTreeSet::new());
+/// over lines or come from an anchor. `None` if it is not YAML, or exceeds the budget.
+pub fn without_secrets(text: &str, budget: &Budget) -> Option<String> {
+    let (mut documents, mut values) = (yaml::documents(text, budget).ok()?, BTreeSet::new());
     documents
         .iter_mut()
         .for_each(|it| hide_secrets(it, &mut values));
@@ -32,9 +33,9 @@ pub fn without_secrets(text: &str) -> Option<String> {
     for document in &mut documents {
         hide_copies(document, &values);
         text.push_str("\n---");
-        write(document, 0, &mut text);
+        write(document, 0, &mut text, budget);
     }
-    Some(text + "\n")
+    budget.holds().then(|| text + "\n")
 }
 
 fn children(node: &mut Node) -> Vec<(&str, &mut Node)> {
@@ -92,7 +93,15 @@ fn hide_copies(node: &mut Node, values: &BTreeSet<String>) {
     }
 }
 
-fn quoted(text: &str) -> String {
+fn quoted(text: &str, budget: &Budget) -> String {
+    // An escape has up to six bytes, and the text's capacity doubles as it grows.
+    let escapes = text
+        .bytes()
+        .filter(|byte| *byte < b' ' || b"\"\\".contains(byte))
+        .count();
+    if !budget.take(2 * (text.len() + 5 * escapes)) {
+        return String::new();
+    }
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
         && text
             .chars()
@@ -108,23 +117,23 @@ fn quoted(text: &str) -> String {
 }
 
 /// Appends a value after its key or dash.
-fn write(node: &Node, indent: usize, text: &mut String) {
+fn write(node: &Node, indent: usize, text: &mut String, budget: &Budget) {
     text.push_str(match node.merge {
         Merge::Join => "",
         Merge::Replace => " !override",
         Merge::Reset => " !reset",
     });
     let scalar = |node: &Node| match &node.value {
-        Value::Scalar(value) => Some(quoted(value)),
+        Value::Scalar(value) => Some(quoted(value, budget)),
         _ => None,
     };
     let entries: Vec<(String, &Node)> = match &node.value {
         Value::Null => return,
-        Value::Scalar(value) => return text.extend([" ", &quoted(value)]),
+        Value::Scalar(value) => return text.extend([" ", &quoted(value, budget)]),
         Value::Map(map) if map.is_empty() => return text.push_str(" {}"),
         Value::Map(map) => map
             .iter()
-            .map(|(key, it)| (quoted(&key.text) + ":", it))
+            .map(|(key, it)| (quoted(&key.text, budget) + ":", it))
             .collect(),
         Value::List(list) => match list.iter().map(scalar).collect::<Option<Vec<_>>>() {
             Some(items) => return text.extend([" [", &items.join(", "), "]"]),
@@ -132,11 +141,14 @@ fn write(node: &Node, indent: usize, text: &mut String) {
         },
     };
     for (at, (label, child)) in entries.into_iter().enumerate() {
+        if !budget.take(2 * indent) {
+            return;
+        }
         let _ = match at == 0 && text.ends_with(" -") {
             true => write!(text, " {label}"),
             false => write!(text, "\n{:indent$}{label}", ""),
         };
-        write(child, indent + 2, text);
+        write(child, indent + 2, text, budget);
     }
 }
 
@@ -159,7 +171,7 @@ mod tests {
             (compose, compose::parse as fn(&[(&str, &str)], _) -> _),
             (manifest, kube::parse_files),
         ] {
-            let hidden = without_secrets(text).unwrap();
+            let hidden = without_secrets(text, &Budget::default()).unwrap();
             assert!(!hidden.contains("hunter"), "{hidden}");
             let error = parse(&[("f", &hidden)], asked).unwrap_err().to_string();
             assert!(error.contains(UNFILLED), "{error}");
@@ -167,6 +179,6 @@ mod tests {
             assert_eq!(filled.jobs[0].job.image.as_deref(), Some("a:1"));
         }
         let plain = "# Comment\nservices: {a: {image: a}}";
-        assert_eq!(without_secrets(plain).unwrap(), plain);
+        assert_eq!(without_secrets(plain, &Budget::default()).unwrap(), plain);
     }
 }

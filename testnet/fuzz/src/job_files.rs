@@ -1,13 +1,17 @@
-//! Job files in TOML, Compose files and Kubernetes manifests, up to the validated specification.
+//! Job files in TOML, Compose files and Kubernetes manifests, up to the validated specification. The same text is also
+//! read as an environment file, and written again without its secrets.
 
 use starling_jobfile::compose::{self, Asked};
-use starling_jobfile::{job_file, kube, text_file};
+use starling_jobfile::redact::without_secrets;
+use starling_jobfile::{Budget, job_file, kube, text_file};
 use starling_request::spec_from_request;
 
 pub fn decode(bytes: &[u8]) -> bool {
     let Some(text) = text_file::decode(bytes.to_vec()) else {
         return false;
     };
+    let _ = compose::parse_variables(&text);
+    without_secrets(&text, &Budget::default());
     // Pasted text cannot make a reader open files.
     let asked = Asked {
         pasted: true,
@@ -52,5 +56,11 @@ pub fn samples() -> Vec<Vec<u8>> {
             .strip_prefix("toml\n")
             .or_else(|| block.strip_prefix("yaml\n"))
     });
-    files.into_iter().chain(examples).map(Vec::from).collect()
+    let variables = "# Comment\nexport A=b # c\nB=\"${A:-x}\\n$A\"\nC='$B\n'\nD\n";
+    files
+        .into_iter()
+        .chain(examples)
+        .chain([variables])
+        .map(Vec::from)
+        .collect()
 }

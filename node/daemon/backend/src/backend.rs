@@ -40,10 +40,11 @@ impl Cluster {
     /// Serves the HTTP API. A caller of the generic [`Listeners::serve_users`] would compile this package again.
     pub fn serve_api(
         self,
-        listeners: Listeners,
+        mut listeners: Listeners,
         users: Users,
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {
+        listeners.try_files_with("/proc/self/exe".into());
         listeners.serve_users(Arc::new(self), Some(Arc::new(users)), stop)
     }
 }

@@ -94,6 +94,8 @@ enum Command {
     DemoServer,
     #[command(hide = true, disable_help_flag = true)]
     Press(HiddenArgs),
+    #[command(hide = true, disable_help_flag = true)]
+    ReadFile,
 }
 
 /// Arguments of an internal command.
@@ -203,6 +205,7 @@ fn dispatch(command: Command) -> Result<ExitCode, CliError> {
         Command::Digest(hidden) => crate::internal_commands::digest(hidden.args),
         Command::DemoServer => crate::internal_commands::demo_server(),
         Command::Press(hidden) => crate::internal_commands::press(&hidden.args),
+        Command::ReadFile => crate::internal_commands::read_file(),
         Command::Completions { shell } => completions(shell),
         Command::ComposeShare(args) => compose_share::share(&args),
         Command::Token(args) => block_on(tokens::token(args)),

@@ -1,7 +1,7 @@
 //! Pipelines: steps that run once, each after earlier steps have succeeded. A step runs again whenever an earlier step
 //! does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use starling_api::{Client, JobDetail, JobRequest, PlanAction as Action};
 use starling_jobfile::desired_jobs::DesiredJob;
@@ -26,10 +26,46 @@ pub fn position(wanted: &[DesiredJob], one: &DesiredJob, name: &str) -> Option<u
 
 /// The positions of the steps whose success `one` waits for. Empty unless it is a step itself.
 pub(crate) fn earlier(wanted: &[DesiredJob], one: &DesiredJob) -> Vec<usize> {
+    awaited(wanted, one, |name| position(wanted, one, name))
+}
+
+/// Finds what [`position`] finds, without a search through all jobs.
+struct Positions<'a>(BTreeMap<(Option<&'a str>, &'a str), usize>);
+
+impl<'a> Positions<'a> {
+    fn new(wanted: &'a [DesiredJob]) -> Self {
+        let named = wanted.iter().enumerate().rev();
+        Self(
+            named
+                .map(|(at, one)| ((one.job.project.as_deref(), one.name()), at))
+                .collect(),
+        )
+    }
+
+    fn get(&self, one: &DesiredJob, name: &str) -> Option<usize> {
+        let positions: &BTreeMap<(Option<&str>, &str), usize> = &self.0;
+        positions.get(&(one.job.project.as_deref(), name)).copied()
+    }
+}
+
+/// [`earlier`] for each job.
+fn all_earlier(wanted: &[DesiredJob]) -> Vec<Vec<usize>> {
+    let positions = Positions::new(wanted);
+    wanted
+        .iter()
+        .map(|one| awaited(wanted, one, |name| positions.get(one, name)))
+        .collect()
+}
+
+fn awaited(
+    wanted: &[DesiredJob],
+    one: &DesiredJob,
+    position: impl Fn(&str) -> Option<usize>,
+) -> Vec<usize> {
     let after = one.after.iter();
     after
         .filter(|after| after.condition == Condition::Succeeded && is_step(&one.job))
-        .filter_map(|after| position(wanted, one, &after.name))
+        .filter_map(|after| position(&after.name))
         .filter(|at| is_step(&wanted[*at].job))
         .collect()
 }
@@ -41,19 +77,28 @@ pub fn inputs(job: &JobRequest) -> impl Iterator<Item = Input> {
 
 /// The positions of the jobs in file order, except that a step follows its earlier steps.
 pub fn order(wanted: &[DesiredJob]) -> Result<Vec<usize>, DeployError> {
-    let earlier: Vec<_> = wanted.iter().map(|one| earlier(wanted, one)).collect();
-    let (mut order, mut left) = (Vec::new(), (0..wanted.len()).collect::<BTreeSet<_>>());
-    while !left.is_empty() {
-        let is_free = |at: &&usize| !earlier[**at].iter().any(|on| left.contains(on));
-        let Some(&next) = left.iter().find(is_free) else {
-            let names: Vec<_> = left.iter().map(|at| wanted[*at].name()).collect();
-            return Err(DeployError::Usage(format!(
-                "the steps `{}` cannot start, because their `after` and `inputs` form a cycle",
-                names.join("`, `")
-            )));
-        };
-        left.remove(&next);
+    let earlier = all_earlier(wanted);
+    let mut waits: Vec<usize> = earlier.iter().map(Vec::len).collect();
+    let mut later = vec![Vec::new(); wanted.len()];
+    for (at, steps) in earlier.iter().enumerate() {
+        steps.iter().for_each(|on| later[*on].push(at));
+    }
+    let mut free: BTreeSet<usize> = (0..wanted.len()).filter(|at| waits[*at] == 0).collect();
+    let mut order = Vec::new();
+    while let Some(next) = free.pop_first() {
         order.push(next);
+        for &at in &later[next] {
+            waits[at] -= 1;
+            free.extend((waits[at] == 0).then_some(at));
+        }
+    }
+    if order.len() < wanted.len() {
+        let left = wanted.iter().zip(waits).filter(|(_, waits)| *waits > 0);
+        let names: Vec<_> = left.map(|(one, _)| one.name()).collect();
+        return Err(DeployError::Usage(format!(
+            "the steps `{}` cannot start, because their `after` and `inputs` form a cycle",
+            names.join("`, `")
+        )));
     }
     Ok(order)
 }
@@ -67,9 +112,10 @@ fn newest<'a>(existing: &'a [JobDetail], one: &DesiredJob, name: &str) -> Option
 
 /// Checks that each input refers to a step with output files.
 fn check_inputs(wanted: &[DesiredJob], existing: &[JobDetail]) -> Result<(), DeployError> {
+    let positions = Positions::new(wanted);
     for one in wanted {
         for Input { name, .. } in inputs(&one.job) {
-            let in_file = position(wanted, one, &name).map(|at| &wanted[at].job);
+            let in_file = positions.get(one, &name).map(|at| &wanted[at].job);
             let problem = match in_file.or_else(|| Some(&newest(existing, one, &name)?.spec)) {
                 None => "neither the file nor the project has that job",
                 Some(job) if !is_step(job) => "that job does not finish",
@@ -96,29 +142,33 @@ impl Plan {
         existing: &[JobDetail],
     ) -> Result<(), DeployError> {
         check_inputs(wanted, existing)?;
-        let (order, mut checked) = (order(wanted)?, BTreeSet::new());
-        loop {
+        let (order, positions, mut checked) =
+            (order(wanted)?, Positions::new(wanted), BTreeSet::new());
+        let mut has_changed = true;
+        while std::mem::take(&mut has_changed) {
             self.rerun_later_steps(wanted, &order, existing);
-            let starting = wanted.iter().zip(&self.steps);
-            let mut needed =
-                starting
-                    .filter(|(_, step)| step.is_submitted())
-                    .flat_map(|(one, _)| {
-                        inputs(&one.job).flat_map(|it| position(wanted, one, &it.name))
-                    });
-            let Some(at) = needed.find(|at| checked.insert(*at)) else {
-                return Ok(());
-            };
-            drop(needed);
-            let step = &mut self.steps[at];
-            let Some(job) = step.current(existing).filter(|job| is_done(&job.summary)) else {
-                continue;
-            };
-            let tasks = client.job_results(&job.summary.id, None).await?;
-            if tasks.iter().any(|task| task.hash.is_none()) {
-                step.rerun(job, "its output files are lost or have expired".to_owned());
+            // In this order, one pass also reaches the inputs of the steps that it reruns.
+            for &later in order.iter().rev() {
+                let one = &wanted[later];
+                let needed = inputs(&one.job).filter(|_| self.steps[later].is_submitted());
+                let needed: Vec<_> = needed
+                    .filter_map(|it| positions.get(one, &it.name))
+                    .collect();
+                for at in needed.into_iter().filter(|at| checked.insert(*at)) {
+                    let step = &mut self.steps[at];
+                    let Some(job) = step.current(existing).filter(|job| is_done(&job.summary))
+                    else {
+                        continue;
+                    };
+                    let tasks = client.job_results(&job.summary.id, None).await?;
+                    if tasks.iter().any(|task| task.hash.is_none()) {
+                        step.rerun(job, "its output files are lost or have expired".to_owned());
+                        has_changed = true;
+                    }
+                }
             }
         }
+        Ok(())
     }
 
     pub(super) fn rerun_later_steps(
@@ -127,9 +177,10 @@ impl Plan {
         order: &[usize],
         existing: &[JobDetail],
     ) {
-        for &at in order {
+        let earlier = all_earlier(wanted);
+        for &at in order.iter().filter(|at| !earlier[**at].is_empty()) {
             let (one, current) = (&wanted[at], self.steps[at].current(existing));
-            for on in earlier(wanted, one) {
+            for &on in &earlier[at] {
                 self.steps[on].explain(&wanted[on], existing);
                 let Some(job) = current.filter(|_| !self.steps[at].is_submitted()) else {
                     self.steps[at].explain(one, existing);

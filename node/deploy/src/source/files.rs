@@ -26,6 +26,8 @@ const OVERRIDE_FILES: [&str; 4] = [
 const KUSTOMIZATION_FILES: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 /// Extensions of the files that are read from a directory.
 const EXTENSIONS: [&str; 4] = ["yaml", "yml", "json", "toml"];
+/// Maximum length of all files of a command, in bytes.
+const MAX_TEXT: usize = 16 << 20;
 /// The path that stands for standard input.
 const STDIN: &str = "-";
 
@@ -43,7 +45,18 @@ impl Source {
     /// Reads files and directories, or the default files if `paths` is empty.
     pub fn read(paths: &[PathBuf], asked: Asked<'_>) -> Result<Self, DeployError> {
         let selection = Selection::of(paths, asked.env_files).map_err(DeployError::Usage)?;
-        let inputs = selection.files.iter().map(|file| input(file));
+        let mut length = 0;
+        let inputs = selection.files.iter().map(|file| {
+            let input = input(file)?;
+            length += input.text.len();
+            match length <= MAX_TEXT {
+                true => Ok(input),
+                false => Err(format!(
+                    "the files are too large (maximum {} MiB together); apply fewer at a time",
+                    MAX_TEXT >> 20
+                )),
+            }
+        });
         let inputs = inputs
             .collect::<Result<Vec<_>, _>>()
             .map_err(DeployError::Usage)?;

@@ -3,7 +3,7 @@
 use axum::http::Method;
 
 use Access::{Admin, AdminSocket, Deployer, Job, Node, Project, Socket, Task, Viewer, Volume};
-use Audited::{Change, Read, Routine};
+use Audited::{Change, Preview, Read, Routine};
 use JobUse::{Output, RollBack, Run, Stop};
 
 /// The callers that may use a route. A worker serves only `Viewer`, `Socket`, `Node` and task output.
@@ -54,6 +54,8 @@ pub(crate) enum Audited {
     Change(&'static str),
     /// Only refusals, because clients repeat the request many times for one change.
     Routine(&'static str),
+    /// Those that fail for any reason. The request changes nothing.
+    Preview(&'static str),
 }
 
 #[rustfmt::skip]
@@ -69,7 +71,8 @@ pub(crate) const ROUTES: &[(&str, Access, Audited)] = &[
     ("GET /v1/jobs",                      Viewer,       Read),
     ("POST /v1/jobs",                     Deployer,     Change("submit job")),
     ("POST /v1/estimate",                 Viewer,       Read),
-    ("POST /v1/plan",                     Deployer,     Read),
+    ("POST /v1/check",                    Deployer,     Preview("check jobs")),
+    ("POST /v1/plan",                     Deployer,     Preview("plan file")),
     ("POST /v1/apply",                    Deployer,     Change("apply file")),
     ("GET /v1/jobs/{id}",                 Viewer,       Read),
     ("GET /v1/jobs/{id}/image",           Viewer,       Read),

@@ -11,9 +11,9 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::content::blocking;
-use crate::access::{Caller, check_job};
+use crate::access::{Caller, Checks};
 use crate::backend::projects::{ProjectChange, Projects, about_job};
-use crate::extract::{Body, MAX_DECLARATION, Params, Segment};
+use crate::extract::{Body, LargeBody, Params, Segment};
 use crate::reply::Reply;
 use crate::state::App;
 
@@ -64,7 +64,7 @@ async fn declare(
     State(app): State<App>,
     caller: Caller,
     Segment(project): Segment,
-    Body(request): Body<Declaration, MAX_DECLARATION>,
+    LargeBody(request, _memory): LargeBody<Declaration>,
 ) -> Reply<Json<DeclaredProject>> {
     let backend = projects(&app, &project)?;
     let mut change = ProjectChange {
@@ -74,9 +74,11 @@ async fn declare(
         prune: request.prune,
         ..ProjectChange::default()
     };
+    let mut checks = Checks::new(&app, &caller);
     for (at, job) in request.jobs.into_iter().enumerate() {
         let spec = spec_from_request(job).map_err(|error| about_job(at, error))?;
-        check_job(&app, &caller, &spec)
+        checks
+            .job(&spec)
             .await
             .map_err(|error| about_job(at, error))?;
         change.jobs.push(spec);
@@ -182,8 +184,9 @@ async fn roll_back(
 ) -> Reply<Json<DeclaredProject>> {
     let backend = projects(&app, &project)?;
     let mut change = backend.revision(project, which.revision).await?;
+    let mut checks = Checks::new(&app, &caller);
     for spec in &change.jobs {
-        check_job(&app, &caller, spec).await?;
+        checks.job(spec).await?;
     }
     change.author = Some(caller.name().to_owned());
     Ok(Json(backend.declare(change).await?))

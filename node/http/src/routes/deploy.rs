@@ -7,37 +7,76 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use futures::{StreamExt, stream};
 use starling_api::{
-    ApiError, ClientError, DeployEvent, DeployEventKind, DeployRequest, JobFileView, PlanView,
-    codes,
+    ApiError, CheckRequest, Checked, ClientError, DeployEvent, DeployEventKind, DeployRequest,
+    JobFileView, PlanView, codes,
 };
 use starling_deploy::plan::Plan;
 use starling_deploy::source::Source;
 use starling_deploy::{
-    Asked, DEPENDENCY_TIMEOUT, DeployError, Deployer, Rollout, down_summary, export, files,
+    DEPENDENCY_TIMEOUT, DeployError, Deployer, Rollout, down_summary, export, files,
 };
+use starling_request::spec_from_request;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::access::Caller;
+use crate::access::{Caller, Checks};
+use crate::backend::projects::about_job;
 use crate::deployments::Operation;
-use crate::extract::{Body, Segment};
+use crate::extract::{Body, LargeBody, Segment};
 use crate::reply::Reply;
 use crate::sse::sse;
 use crate::state::App;
 
-/// The name of a pasted file in messages.
-const FILE_NAME: &str = "file";
 /// Maximum number of unread progress events. Further events are discarded, so that a client cannot delay a deployment.
 const MAX_UNREAD: usize = 1024;
 
 pub(crate) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new()
+        .routes(routes!(check))
         .routes(routes!(plan))
         .routes(routes!(apply))
         .routes(routes!(down))
         .routes(routes!(file))
+}
+
+/// Check that the caller may submit jobs
+///
+/// Changes nothing. If a job is refused, the error's `field` starts with `jobs[INDEX]`.
+#[utoipa::path(
+    post,
+    path = "/v1/check",
+    operation_id = "check_jobs",
+    tag = "jobs",
+    request_body = CheckRequest,
+    responses(
+        (status = 200, body = Checked, description = "The caller may submit all jobs"),
+        (status = 403, body = ApiError, description = "The caller lacks a project, a permission or a host name"),
+        (status = 413, body = ApiError, description = "Larger than 16 MiB"),
+        (status = 422, body = ApiError, description = "A job is invalid"),
+    )
+)]
+async fn check(
+    State(app): State<App>,
+    caller: Caller,
+    LargeBody(request, _memory): LargeBody<CheckRequest>,
+) -> Reply<Json<Checked>> {
+    let (mut checks, mut checked) = (Checks::new(&app, &caller), Checked::default());
+    checked.jobs = request.jobs.len();
+    for (at, job) in request.jobs.into_iter().enumerate() {
+        let spec = spec_from_request(job).map_err(|error| about_job(at, error))?;
+        caller.acts_on(spec.resolve_name(&spec.name).trim_end_matches('/'));
+        checks
+            .job(&spec)
+            .await
+            .map_err(|error| about_job(at, error))?;
+    }
+    for project in &request.projects {
+        caller.acts_on(project);
+        caller.require_project(project)?;
+    }
+    Ok(Json(checked))
 }
 
 /// Preview the changes that a file would make
@@ -51,6 +90,7 @@ pub(crate) fn routes() -> OpenApiRouter<App> {
     request_body = DeployRequest,
     responses(
         (status = 200, body = PlanView, description = "The plan"),
+        (status = 403, body = ApiError, description = "The caller may not apply the file"),
         (status = 422, body = ApiError, description = "The file is invalid, or needs a project name"),
         (status = 429, body = ApiError, description = "Too many deployments are running"),
     )
@@ -191,27 +231,17 @@ async fn file(State(app): State<App>, Segment(id): Segment) -> Reply<Json<JobFil
     Ok(Json(view))
 }
 
-/// Admits an operation and parses its file. The operation counts while the parser runs, even if the client disconnects.
+/// Admits an operation and parses its file.
 async fn parse(
     app: &App,
     caller: &Caller,
     request: DeployRequest,
 ) -> Result<(Source, Operation), ApiError> {
-    let operation = app.deployments.admit(caller)?;
-    let parsed = tokio::task::spawn_blocking(move || {
-        let asked = Asked {
-            project: request.project.as_deref().filter(|name| !name.is_empty()),
-            on: request.on.as_deref().filter(|name| !name.is_empty()),
-            pasted: true,
-            ..Asked::default()
-        };
-        let text = request.text.trim_start_matches('\u{feff}');
-        Source::parse(FILE_NAME, text, asked).map(|source| (source, operation))
-    });
-    let parsed = parsed
-        .await
-        .map_err(|error| ApiError::internal(error.to_string()))?;
-    let (source, operation) = parsed.map_err(api_error)?;
+    let mut operation = app.deployments.admit(caller)?;
+    caller.acts_on(request.project.clone().unwrap_or_default());
+    let source = app.reader.read(request).await?.map_err(api_error)?;
+    // Planning copies the jobs.
+    operation.memory = Some(app.memory.reserve(caller.name(), 2 * source.size())?);
     let projects: Vec<_> = source.projects.iter().map(String::as_str).collect();
     caller.acts_on(projects.join(", "));
     projects

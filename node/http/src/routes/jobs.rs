@@ -14,7 +14,7 @@ use starling_request::spec_from_request;
 use starling_types::JobId;
 use utoipa::IntoParams;
 
-use crate::access::{Caller, check_job};
+use crate::access::{Caller, Checks};
 use crate::backend::{LogsOf, StopTarget, TaskRef};
 use crate::extract::{Body, Params, Segment};
 use crate::reply::Reply;
@@ -72,7 +72,7 @@ pub(crate) async fn submit(
         .trim_end_matches('/')
         .to_owned();
     caller.acts_on(&name);
-    check_job(&app, &caller, &spec).await?;
+    Checks::new(&app, &caller).job(&spec).await?;
     let submitted = app.backend.submit(spec).await?;
     caller.acts_on(match name.as_str() {
         "" => submitted.job.clone(),

@@ -174,6 +174,7 @@ async fn a_deployer_cannot_use_the_objects_of_another_project() {
         "/chunks",
         "/exec/",
         "/secrets/",
+        "/check",
         "/plan",
         "/apply",
     ];
@@ -240,4 +241,66 @@ async fn a_client_skips_unknown_keys_and_former_admins() {
             .to_string()
             .contains("no longer an admin node")
     );
+}
+
+#[tokio::test]
+async fn idle_connections_give_way_to_newer_ones_and_a_user_keeps_its_own() {
+    let (server, authority) = server_of(UserRole::Viewer).await;
+    let connect = async || tokio::net::TcpStream::connect(&server.tcp).await.unwrap();
+    let token = authority.token.reveal();
+    let request =
+        format!("HEAD /healthz HTTP/1.1\r\nHost: attic\r\nAuthorization: Bearer {token}\r\n\r\n");
+    let ask = async |stream: &mut tokio::net::TcpStream| {
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap());
+        }
+        assert!(head.starts_with(b"HTTP/1.1 200"));
+    };
+    let mut user = connect().await;
+    ask(&mut user).await;
+    let mut idle = Vec::new();
+    for _ in 0..300 {
+        idle.push(connect().await);
+    }
+    for oldest in &mut idle[..300 - 256] {
+        assert!(oldest.read_u8().await.is_err());
+    }
+    // A timeout would have closed these too.
+    ask(&mut idle[300 - 256]).await;
+    ask(&mut user).await;
+    ask(&mut connect().await).await;
+}
+
+#[tokio::test]
+async fn refused_plans_are_recorded() {
+    let (_server, authority) = server_of(UserRole::Deployer).await;
+    let client = Client::tls(authority.token.clone(), None, |_| {});
+    let service = |keys: &str| format!("services: {{a: {{image: a, {keys}}}}}");
+    for (project, keys, code) in [
+        ("shop", "privileged: true", codes::FORBIDDEN),
+        ("bank", "", codes::FORBIDDEN),
+        ("shop", "nonsense: 1", codes::INVALID),
+    ] {
+        let mut request = starling_api::DeployRequest::new(service(keys));
+        request.project = Some(project.into());
+        assert_eq!(refused(client.plan(&request).await).code, code, "{keys}");
+        let record = authority.records.lock().unwrap().pop().unwrap();
+        assert_eq!(
+            [record.action, record.object, record.result],
+            ["plan file", project, code]
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_short_declaration_cannot_become_many_jobs() {
+    let server = server().await;
+    for route in ["check", "projects/shop/declared"] {
+        let head = format!("POST /v1/{route} HTTP/1.1\r\nHost: localhost");
+        let body = format!(r#"{{"jobs": [{}{{}}]}}"#, "{},".repeat(100_000));
+        let (status, body) = raw(&server, &head, &body).await;
+        assert!(status == 413 && body.contains("too many jobs"), "{body}");
+    }
 }

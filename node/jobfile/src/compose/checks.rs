@@ -1,6 +1,6 @@
 //! Checks of parsed services: the daemon's validation, and warnings about differences from one machine.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use starling_api::JobRequest;
 use starling_request::spec_from_request;
@@ -10,17 +10,25 @@ use super::problems::Problems;
 use super::read::Warnings;
 use super::service::Service;
 use super::yaml::Fault;
+use crate::budget::{Budget, VALUE, size};
+use crate::validation::checkable;
 
 /// Replaces an invalid image name while the other fields are validated.
 const VALID_IMAGE: &str = "image";
+/// The steps that one more validation of an empty job takes.
+const REPEAT_STEPS: usize = 500;
 
 /// Applies the daemon's validation here, where the line is known.
-pub(super) fn validate(service: &Service<'_>, problems: &mut Problems) {
-    let mut job = service.job.clone();
-    job.count = job.count.max(1);
-    // Files have no hashes yet.
-    job.files.clear();
-    job.steps_mut().for_each(|step| step.files.clear());
+pub(super) fn validate(service: &mut Service<'_>, problems: &mut Problems) {
+    let mut job = match checkable(&mut service.job) {
+        Ok(job) => job,
+        Err(text) => {
+            return problems.refuse(
+                service.key.line,
+                format!("service `{}`: {text}", service.name()),
+            );
+        }
+    };
     while let Err(error) = spec_from_request(job.clone()) {
         let field = error.field.as_deref().unwrap_or_default();
         problems.refuse(
@@ -28,7 +36,8 @@ pub(super) fn validate(service: &Service<'_>, problems: &mut Problems) {
             format!("service `{}`: {error}", service.name()),
         );
         // The validation stops at the first error, so repeat it without that field.
-        match without(&job, field) {
+        problems.budget.work(REPEAT_STEPS + size(&job) / 8);
+        match without(&job, field).filter(|_| problems.budget.holds()) {
             Some(rest) => job = rest,
             None => break,
         }
@@ -88,11 +97,46 @@ fn line_of(service: &Service<'_>, field: &str) -> usize {
 }
 
 /// Warns about services that behave differently on a cluster.
-pub(super) fn warn(all: &[Service<'_>], warnings: &mut Warnings) {
-    warn_of_hosts(all, warnings);
-    warn_of_names(all, warnings);
-    warn_of_volumes(all, warnings);
-    warn_of_gpus(all, warnings);
+pub(super) fn warn(all: &[Service<'_>], problems: &mut Problems) {
+    let references = references(all, &problems.budget);
+    warn_of_hosts(&references, problems);
+    warn_of_names(all, &references, problems);
+    warn_of_volumes(all, &mut problems.warnings);
+    warn_of_gpus(all, &mut problems.warnings);
+}
+
+/// A service, another one that it appears to refer to by name, and the place of that name.
+type Reference<'a> = (&'a Service<'a>, &'a Service<'a>, String);
+
+fn references<'a>(all: &'a [Service<'a>], budget: &Budget) -> Vec<Reference<'a>> {
+    let mut named: HashMap<&str, Vec<(usize, usize)>> = HashMap::new();
+    for (at, service) in all.iter().enumerate() {
+        for (index, alias) in service.aliases.iter().enumerate() {
+            named.entry(alias).or_default().push((at, index));
+        }
+    }
+    let mut references = Vec::new();
+    for (own, service) in all.iter().enumerate() {
+        let words: BTreeSet<&str> = names::possible_hosts(&service.job).collect();
+        let candidates = words.iter().filter_map(|word| named.get(word)).flatten();
+        let candidates: BTreeSet<_> = candidates.filter(|(at, _)| *at != own).collect();
+        let job = &service.job;
+        let steps = size(&(&job.env, &job.entrypoint, &job.command)) / (VALUE / 2);
+        let mut found = None;
+        for &(at, index) in candidates {
+            if !budget.work(1 + steps) {
+                return Vec::new();
+            }
+            if found != Some(at)
+                && let Some(place) = names::mentions(job, &all[at].aliases[index])
+            {
+                budget.take_each(1, place.len());
+                found = Some(at);
+                references.push((service, &all[at], place));
+            }
+        }
+    }
+    references
 }
 
 /// Warns about replicas that a shared volume confines to one node.
@@ -120,59 +164,46 @@ fn warn_of_gpus(all: &[Service<'_>], warnings: &mut Warnings) {
 }
 
 /// Warns when a service refers to another by name and either uses the host network, where service names do not resolve.
-fn warn_of_hosts(all: &[Service<'_>], warnings: &mut Warnings) {
+fn warn_of_hosts(references: &[Reference<'_>], problems: &mut Problems) {
     let on_host = |service: &Service<'_>| service.job.host_network == Some(true);
-    for service @ Service { key, .. } in all {
-        for referenced @ Service { key: other, .. } in all {
-            if key.text == other.text || !(on_host(service) || on_host(referenced)) {
-                continue;
-            }
-            let mut aliases = referenced.aliases.iter();
-            if let Some(place) = aliases.find_map(|name| names::mentions(&service.job, name)) {
-                let remedy = if on_host(service) {
-                    "publish a port of the other service and connect to `localhost`"
-                } else {
-                    "add `extra_hosts: [\"NAME:host-gateway\"]`"
-                };
-                let text = format!(
-                    "`{}` refers to `{}` ({place}) but cannot resolve that name, because one of them uses the \
-                     host network; {remedy}",
-                    key.text, other.text
-                );
-                warnings.push(Fault::new(key.line, text));
-            }
-        }
+    for (service, referenced, place) in references {
+        let remedy = match (on_host(service), on_host(referenced)) {
+            (true, _) => "publish a port of the other service and connect to `localhost`",
+            (_, true) => "add `extra_hosts: [\"NAME:host-gateway\"]`",
+            _ => continue,
+        };
+        let text = format!(
+            "`{}` refers to `{}` ({place}) but cannot resolve that name, because one of them uses the \
+             host network; {remedy}",
+            service.name(),
+            referenced.name()
+        );
+        problems.warn(service.key.line, text);
     }
 }
 
 /// Warns when services that may run on different nodes appear to refer to each other by name. These warnings apply only
 /// to clusters without cross-node name resolution.
-fn warn_of_names(all: &[Service<'_>], warnings: &mut Warnings) {
+fn warn_of_names(all: &[Service<'_>], references: &[Reference<'_>], problems: &mut Problems) {
     if all.len() < 2 || names::are_together(all.iter().map(|service| &service.job)) {
         return;
     }
     let remedy = "pin both to one node with `--on NODE` or a node.hostname constraint, or publish a \
                   port and use the address of a node that runs the service";
-    let mut warned = BTreeSet::new();
-    for service @ Service { key, .. } in all {
-        for referenced @ Service { key: other, .. } in all {
-            let pair = [&service.job, &referenced.job];
-            if key.text == other.text || names::are_together(pair) {
-                continue;
-            }
-            let mut aliases = referenced.aliases.iter();
-            if let Some(place) = aliases.find_map(|name| names::mentions(&service.job, name)) {
-                warned.insert(&key.text);
-                let text = format!(
-                    "`{}` refers to `{}` ({place}), but that name resolves on the same node only: {remedy}",
-                    key.text, other.text
-                );
-                warnings.push(Fault::same_node_warning(key.line, text));
-            }
+    let mut has_warned = false;
+    for (service, referenced, place) in references {
+        if !names::are_together([&service.job, &referenced.job]) {
+            has_warned = true;
+            let text = format!(
+                "`{}` refers to `{}` ({place}), but that name resolves on the same node only: {remedy}",
+                service.name(),
+                referenced.name()
+            );
+            problems.add_warning(Fault::same_node_warning(service.key.line, text));
         }
     }
-    if let (true, [_, second, ..]) = (warned.is_empty(), all) {
+    if let (false, [_, second, ..]) = (has_warned, all) {
         let text = format!("service names resolve on the same node only: {remedy}");
-        warnings.push(Fault::same_node_warning(second.key.line, text));
+        problems.add_warning(Fault::same_node_warning(second.key.line, text));
     }
 }

@@ -3,10 +3,11 @@
 use starling_api::{FileEntry, FileRequest, JobRequest};
 
 use super::context::FileContext;
-use super::load::Definition;
+use super::load::{Definition, Section};
 use super::problems::Problems;
 use super::read::{external, items, scalar};
 use super::yaml::{Fault, Node, Value};
+use crate::budget::FILE;
 use crate::desired_jobs::{InlineSecret, SecretPlace};
 
 /// Whether a file is a config or a secret.
@@ -115,7 +116,7 @@ pub(super) fn add(
     kind: Kind,
     job: &mut JobRequest,
     service: &Node,
-    definitions: &[Definition],
+    definitions: &Section,
     file_context: &FileContext<'_>,
     problems: &mut Problems,
 ) -> Vec<InlineSecret> {
@@ -142,7 +143,7 @@ pub(super) fn add(
             problems.refuse(node.line, "the config or secret entry has no `source`");
             continue;
         };
-        let Some(definition) = definitions.iter().find(|it| it.key.text == source) else {
+        let Some(definition) = definitions.get(&source) else {
             let text = format!(
                 "`{source}` is not declared under the top-level `{}`",
                 kind.key()
@@ -150,6 +151,10 @@ pub(super) fn add(
             problems.refuse(node.line, text);
             continue;
         };
+        // Each mount reads the definition again, and gets a copy of its content.
+        if !problems.budget.take(FILE + definition.node.size()) {
+            break;
+        }
         let dest = kind.place(target.as_deref().unwrap_or(&source));
         if kind == Kind::Secret {
             if let Some(name) = external_name(definition, problems) {

@@ -3,19 +3,19 @@
 //! Each file gets its own range of line numbers. After files are merged, the line of a value therefore still identifies
 //! its file, the directory of its relative paths and its variables.
 
-use std::cell::Cell;
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use super::merge::one_or_more;
 use super::problems::Problems;
 use super::text::Variables;
-use super::yaml::{self, Fault, MAX_BYTES, Node, Value};
+use super::yaml::{self, Fault, Node, Value};
 use super::{PROJECT, env_file};
+use crate::budget::{Budget, VALUE};
 use crate::{needs_client, text_file};
 
-/// Bytes charged for each value in addition to its text.
-const VALUE: usize = 64;
 /// Maximum number of times that `include` and `extends` read a file.
 const MAX_FILES: usize = 1_000;
 
@@ -57,19 +57,30 @@ pub(super) struct FileContext<'a> {
     pub(super) project: Option<String>,
     files: Vec<File>,
     next_offset: usize,
-    /// Remaining expansion budget, in bytes.
-    left: Cell<usize>,
+    pub(super) budget: Budget,
+    /// The line at which the budget was found to be exceeded.
+    pub(super) excess_line: OnceCell<usize>,
 }
 
 impl<'a> FileContext<'a> {
-    pub(super) const fn new(environment: Option<Environment<'a>>) -> Self {
+    pub(super) fn new(environment: Option<Environment<'a>>, budget: &Budget) -> Self {
         Self {
             environment,
             project: None,
             files: Vec::new(),
             next_offset: 0,
-            left: Cell::new(MAX_BYTES),
+            budget: budget.clone(),
+            excess_line: OnceCell::new(),
         }
+    }
+
+    /// Returns whether the budget is exceeded. The error is reported at the first line for which it is.
+    pub(super) fn note_excess(&self, line: usize) -> bool {
+        let is_exceeded = !self.budget.holds();
+        if is_exceeded {
+            self.excess_line.get_or_init(|| line);
+        }
+        is_exceeded
     }
 
     /// Parses the text of a file.
@@ -83,13 +94,14 @@ impl<'a> FileContext<'a> {
         // The parser may report the line after the last one.
         self.next_offset += text.len() + 2;
         let shifted = |fault: Fault| Fault::new(fault.line + offset, fault.text);
-        let mut root = yaml::read(text).map_err(shifted)?;
+        let mut root = yaml::read(text, &self.budget).map_err(shifted)?;
         shift(&mut root, offset);
         Ok(root)
     }
 
     /// Reads and parses a file that the key at `line` names.
     pub(super) fn open(&mut self, line: usize, path: &Path, scope: Scope) -> Result<Node, Fault> {
+        self.budget.check_at(line)?;
         if self.files.len() >= MAX_FILES {
             let text = format!("`include` and `extends` read too many files (maximum {MAX_FILES})");
             return Err(Fault::new(line, text));
@@ -116,12 +128,15 @@ impl<'a> FileContext<'a> {
             .unwrap_or_default()
     }
 
-    /// Returns a variable as the file of `line` sees it.
+    /// Returns a copy of a variable as the file of `line` sees it. Beyond the budget, no variable is set.
     pub(super) fn variable(&self, line: usize, name: &str) -> Option<String> {
-        if name == PROJECT && self.project.is_some() {
-            return self.project.clone();
-        }
-        self.environment?(name).or_else(|| self.file(line)?.scope.variables.get(name).cloned())
+        let value = match &self.project {
+            _ if !self.budget.holds() => return None,
+            Some(project) if name == PROJECT => project.clone(),
+            _ => self.environment?(name)
+                .or_else(|| self.file(line)?.scope.variables.get(name).cloned())?,
+        };
+        self.budget.take(value.len()).then_some(value)
     }
 
     /// Fails for pasted text, because `part` needs the client's files or variables.
@@ -168,25 +183,34 @@ impl<'a> FileContext<'a> {
         known: Environment<'_>,
         problems: &mut Problems,
     ) -> Vec<(String, String)> {
+        if !self.budget.holds() {
+            return Vec::new();
+        }
         let known = |name: &str| self.variable(line, name).or_else(|| known(name));
         let mut variables = Variables::new(&known);
         let pairs = match is_raw {
-            true => env_file::read_raw(file, &variables),
-            false => env_file::read(file, &mut variables),
+            true => env_file::read_raw(file, &variables, &self.budget),
+            false => env_file::read(file, &mut variables, &self.budget),
         };
         warn_of_unset(line, &variables, problems);
         let located = |problem| Fault::new(line, format!("{}: {problem}", file.display()));
         problems.check(pairs.map_err(located)).unwrap_or_default()
     }
 
-    /// Returns `node` with variables substituted. It fails only if the result is too large.
+    /// Returns `node` with variables substituted. It fails only beyond the budget, which it charges for the result
+    /// and for its copy in a job.
     pub(super) fn filled(&self, node: &Node, problems: &mut Problems) -> Result<Node, Fault> {
-        self.take(node.line, VALUE)?;
+        self.budget.take_at(node.line, 2 * VALUE)?;
         let value = match &node.value {
             Value::Null => Value::Null,
             Value::Scalar(text) => {
                 let filled = self.fill(node.line, text, problems);
-                self.take(node.line, text.len() + filled.len())?;
+                // Commands and lists in labels become one string for each word.
+                let words = filled
+                    .split([' ', ',', '\t', '\n'])
+                    .filter(|word| !word.is_empty());
+                self.budget
+                    .take_at(node.line, text.len() + filled.len() + VALUE * words.count())?;
                 Value::Scalar(filled)
             }
             Value::List(list) => {
@@ -195,6 +219,9 @@ impl<'a> FileContext<'a> {
             }
             Value::Map(map) => {
                 let map = map.iter().map(|(key, node)| {
+                    // `extra_hosts` repeats a key for each item of its value.
+                    self.budget
+                        .take_each(2 * one_or_more(node).len().max(1), key.text.len());
                     let node = self.filled(node, problems)?;
                     Ok((key.clone(), node))
                 });
@@ -223,18 +250,6 @@ impl<'a> FileContext<'a> {
                 text.to_owned()
             }
         }
-    }
-
-    fn take(&self, line: usize, bytes: usize) -> Result<(), Fault> {
-        let left = self.left.get().checked_sub(bytes);
-        self.left.set(left.unwrap_or_default());
-        left.map(drop).ok_or_else(|| {
-            let most = MAX_BYTES >> 20;
-            let text = format!(
-                "the file is too large after expanding variables and `extends` (maximum {most} MiB)"
-            );
-            Fault::new(line, text)
-        })
     }
 }
 

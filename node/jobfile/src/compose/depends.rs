@@ -1,5 +1,7 @@
 //! `depends_on`: the conditions that must hold before a service is submitted.
 
+use std::collections::{BTreeSet, HashMap};
+
 use starling_spec::{After, Condition};
 
 use super::merge::one_or_more;
@@ -67,37 +69,51 @@ fn condition(node: &Node) -> Result<Condition, Fault> {
 /// Returns service indices in submission order: dependencies first, otherwise in file order. For a cycle, the error
 /// lists its services and has the line of one of its edges.
 pub(super) fn order(names: &[&str], dependencies: &[Vec<Dependency>]) -> Result<Vec<usize>, Fault> {
-    let place = |name: &str| names.iter().position(|known| *known == name);
+    let positions: HashMap<&str, usize> = names.iter().copied().zip(0..).collect();
+    let mut dependents = vec![Vec::new(); names.len()];
+    // The number of each service's dependencies that are not yet in the order.
+    let mut waits = vec![0_usize; names.len()];
+    for (at, own) in dependencies.iter().enumerate() {
+        for on in own.iter().filter_map(|one| positions.get(&*one.after.name)) {
+            dependents[*on].push(at);
+            waits[at] += 1;
+        }
+    }
+    let mut ready: BTreeSet<usize> = (0..names.len()).filter(|at| waits[*at] == 0).collect();
     let mut ordered = Vec::new();
-    let mut done = vec![false; names.len()];
-    while ordered.len() < names.len() {
-        let ready = (0..names.len()).find(|at| {
-            let waits = |one: &Dependency| place(&one.after.name).is_some_and(|on| !done[on]);
-            !done[*at] && !dependencies[*at].iter().any(waits)
-        });
-        let Some(ready) = ready else {
-            return Err(cycle(names, dependencies, &done));
-        };
-        done[ready] = true;
-        ordered.push(ready);
+    while let Some(next) = ready.pop_first() {
+        ordered.push(next);
+        for &at in &dependents[next] {
+            waits[at] -= 1;
+            ready.extend((waits[at] == 0).then_some(at));
+        }
+    }
+    if ordered.len() < names.len() {
+        let done: Vec<bool> = waits.iter().map(|waits| *waits == 0).collect();
+        return Err(cycle(names, &positions, dependencies, &done));
     }
     Ok(ordered)
 }
 
 /// Reports a cycle among the services that are not done. Following dependencies from any of them reaches a cycle.
-fn cycle(names: &[&str], dependencies: &[Vec<Dependency>], done: &[bool]) -> Fault {
+fn cycle(
+    names: &[&str],
+    positions: &HashMap<&str, usize>,
+    dependencies: &[Vec<Dependency>],
+    done: &[bool],
+) -> Fault {
     let mut path: Vec<usize> = Vec::new();
-    let mut lines = Vec::new();
+    let (mut lines, mut passed) = (Vec::new(), HashMap::new());
     let mut at = done.iter().position(|done| !done).unwrap_or_default();
     loop {
-        if let Some(begin) = path.iter().position(|passed| *passed == at) {
+        if let Some(begin) = passed.insert(at, path.len()) {
             let ring = path[begin..].iter().chain([&at]);
             let ring: Vec<&str> = ring.map(|at| names[*at]).collect();
             let text = format!("`depends_on` has a cycle: {}", ring.join(" -> "));
             return Fault::new(lines[begin], text);
         }
         let next = dependencies[at].iter().find_map(|one| {
-            let on = names.iter().position(|name| *name == one.after.name)?;
+            let on = *positions.get(&*one.after.name)?;
             (!done[on]).then_some((one.line, on))
         });
         let Some((line, next)) = next else {

@@ -1,9 +1,11 @@
 //! Environment files: `.env` next to a Compose file, and the files in `env_file`. Each line is `NAME=VALUE` or `NAME`
 //! alone. A quoted value may span several lines.
 
+use std::collections::HashMap;
 use std::path::Path;
 
 use super::text::Variables;
+use crate::budget::{Budget, VALUE};
 
 /// Characters that a name may have besides letters and digits.
 const IN_NAMES: &str = "_.-[]";
@@ -12,15 +14,17 @@ const IN_NAMES: &str = "_.-[]";
 pub(super) fn read(
     file: &Path,
     variables: &mut Variables<'_>,
+    budget: &Budget,
 ) -> Result<Vec<(String, String)>, String> {
     let text = crate::text_file::read(file).map_err(|error| error.to_string())?;
-    parse(&text, variables)
+    parse(&text, variables, budget)
 }
 
 /// Reads a file whose values are literal.
 pub(super) fn read_raw(
     file: &Path,
     variables: &Variables<'_>,
+    budget: &Budget,
 ) -> Result<Vec<(String, String)>, String> {
     let text = crate::text_file::read(file).map_err(|error| error.to_string())?;
     let lines = text
@@ -30,12 +34,29 @@ pub(super) fn read_raw(
         Some((name, value)) => Some((name.to_owned(), value.to_owned())),
         None => Some((line.to_owned(), (variables.value)(line)?)),
     });
-    Ok(pairs.collect())
+    budget.admit(&text);
+    pairs.map(|pair| charged(pair, budget)).collect()
 }
 
-fn parse(text: &str, variables: &mut Variables<'_>) -> Result<Vec<(String, String)>, String> {
+/// Accounts for a variable.
+fn charged(pair: (String, String), budget: &Budget) -> Result<(String, String), String> {
+    budget.take(3 * VALUE + 2 * pair.0.len() + pair.1.len());
+    budget
+        .check()
+        .map(|()| pair)
+        .map_err(|excess| excess.to_string())
+}
+
+pub(super) fn parse(
+    text: &str,
+    variables: &mut Variables<'_>,
+    budget: &Budget,
+) -> Result<Vec<(String, String)>, String> {
+    budget.admit(text);
     let text = &text.replace("\r\n", "\n")[..];
     let mut pairs: Vec<(String, String)> = Vec::new();
+    // The position of the last pair with each name.
+    let mut positions: HashMap<&str, usize> = HashMap::new();
     let mut rest = text;
     loop {
         rest = rest.trim_start();
@@ -64,15 +85,19 @@ fn parse(text: &str, variables: &mut Variables<'_>) -> Result<Vec<(String, Strin
                 "`{shown}` is not a valid variable name; expected NAME=VALUE"
             )));
         }
-        if end == line.len() {
-            let outside = (variables.value)(name);
-            pairs.extend(outside.map(|value| (name.to_owned(), value)));
-            rest = after_line(rest);
-            continue;
+        let (value, after) = if end == line.len() {
+            ((variables.value)(name), after_line(rest))
+        } else {
+            let at = whole.len() - line.len() + end + 1;
+            let earlier = |name: &str| positions.get(name).map(|at| pairs[*at].1.clone());
+            let (value, after) =
+                value(&rest[at..], &earlier, variables, budget).map_err(located)?;
+            (Some(value), after)
+        };
+        if let Some(value) = value {
+            positions.insert(name, pairs.len());
+            pairs.push(charged((name.to_owned(), value), budget).map_err(located)?);
         }
-        let at = whole.len() - line.len() + end + 1;
-        let (value, after) = value(&rest[at..], &pairs, variables).map_err(located)?;
-        pairs.push((name.to_owned(), value));
         rest = after;
     }
 }
@@ -85,17 +110,21 @@ fn after_line(text: &str) -> &str {
 /// Parses the value at the start of `text`. Returns it with the text after its last line.
 fn value<'a>(
     text: &'a str,
-    before: &[(String, String)],
+    earlier: &dyn Fn(&str) -> Option<String>,
     variables: &mut Variables<'_>,
+    budget: &Budget,
 ) -> Result<(String, &'a str), String> {
     let mut fill = |text: &str| {
         let known = |name: &str| {
-            let earlier = before.iter().rev().find(|(known, _)| known == name);
-            (variables.value)(name).or_else(|| earlier.map(|(_, value)| value.clone()))
+            let value = budget
+                .holds()
+                .then(|| (variables.value)(name).or_else(|| earlier(name)));
+            value.flatten().filter(|value| budget.take(value.len()))
         };
         let mut all = Variables::new(&known);
         let filled = all.fill(text);
-        variables.unset.append(&mut all.unset);
+        budget.take_each(all.unset.len(), 4 * VALUE);
+        variables.unset.extend(all.unset);
         filled
     };
     let begin = text.trim_start_matches([' ', '\t']);
@@ -163,7 +192,7 @@ mod tests {
     }
 
     fn parsed(text: &str) -> Result<Vec<(String, String)>, String> {
-        parse(text, &mut Variables::new(&outside))
+        parse(text, &mut Variables::new(&outside), &Budget::default())
     }
 
     #[test]
@@ -210,7 +239,7 @@ mod tests {
     fn references_use_earlier_lines_and_bare_names_use_the_environment() {
         let text = "HOST=db\nURL=http://${HOST}:80/\nSHELL_HAS\nNONE\nHOST=b\nX=$HOST\nY=$NONE";
         let mut variables = Variables::new(&outside);
-        let pairs = parse(text, &mut variables).unwrap();
+        let pairs = parse(text, &mut variables, &Budget::default()).unwrap();
         let shown: Vec<String> = pairs.iter().map(|(k, v)| format!("{k}={v}")).collect();
         let expected = [
             "HOST=db",

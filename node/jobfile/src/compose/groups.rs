@@ -1,18 +1,23 @@
 //! `network_mode: service:NAME`. Services that share a network namespace become one job, named after the service that
 //! owns the network. That service must start first, so it is the first sidecar. The last one is the main container.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::mem::take;
 
 use serde_json::{Map, Value};
 use starling_api::{JobRequest, RestartPolicy, RuntimeRequest, StepRequest};
 use starling_spec::Condition;
+use starling_spec::group::MAX_STEPS;
 
 use super::depends::Dependency;
 use super::problems::Problems;
 use super::read::scalar;
 use super::restart::has_policy;
 use super::service::Service;
+use crate::budget::{JOB, size};
+
+/// The dependencies of all services, by the service that they wait for.
+type Dependencies = BTreeMap<String, Vec<Dependency>>;
 
 /// Replaces each `shared_network` by the name of a service, which becomes a dependency.
 pub(super) fn resolve(all: &mut [Service<'_>], problems: &mut Problems) {
@@ -29,6 +34,7 @@ pub(super) fn resolve(all: &mut [Service<'_>], problems: &mut Problems) {
         let named = containers.get(mode.as_str()).map(String::as_str);
         if let Some(owner) = mode.strip_prefix("service:").or(named) {
             service.dependencies.push(Dependency::started(line, owner));
+            problems.budget.take_each(2, owner.len());
             *mode = owner.to_owned();
         } else {
             let text = format!(
@@ -45,8 +51,13 @@ pub(super) fn combine<'a>(all: Vec<Service<'a>>, problems: &mut Problems) -> Vec
     // The position of each service's group.
     let mut positions: BTreeMap<String, usize> = BTreeMap::new();
     let mut groups: Vec<Vec<Service<'a>>> = Vec::new();
-    let dependencies = all.iter().flat_map(|service| service.dependencies.clone());
-    let dependencies: Vec<Dependency> = dependencies.collect();
+    let mut dependencies = Dependencies::new();
+    for one in all.iter().flat_map(|service| &service.dependencies) {
+        dependencies
+            .entry(one.after.name.clone())
+            .or_default()
+            .push(one.clone());
+    }
     for service in all {
         let owner = service.shared_network.as_ref();
         let known = owner.and_then(|owner| positions.get(owner).copied());
@@ -59,7 +70,7 @@ pub(super) fn combine<'a>(all: Vec<Service<'a>>, problems: &mut Problems) -> Vec
         }
         let at = known.unwrap_or(groups.len());
         positions.insert(service.name().to_owned(), at);
-        groups.resize_with(groups.len().max(at + 1), Vec::new);
+        groups.resize_with(groups.len().max(at + 1), || Vec::with_capacity(1));
         groups[at].push(service);
     }
     let names = |group: &Vec<Service<'_>>| group.iter().map(|it| it.name().to_owned()).collect();
@@ -85,14 +96,30 @@ pub(super) fn combine<'a>(all: Vec<Service<'a>>, problems: &mut Problems) -> Vec
     all
 }
 
-/// Combines the members of a group. `dependencies` are those of all services.
+/// Combines the members of a group.
 fn one_job<'a>(
     mut group: Vec<Service<'a>>,
-    dependencies: &[Dependency],
+    dependencies: &Dependencies,
     problems: &mut Problems,
 ) -> Option<Service<'a>> {
     if group.len() < 2 {
         return group.pop();
+    }
+    if group.len() > MAX_STEPS + 1 {
+        let text = format!(
+            "{} services use the network of `{}` (maximum {MAX_STEPS}); connect them through `networks`",
+            group.len() - 1,
+            group[0].name()
+        );
+        problems.refuse(group[0].key.line, text);
+        return None;
+    }
+    // Each member is copied to a step and to JSON values.
+    if !group
+        .iter()
+        .all(|it| problems.budget.take(JOB + 4 * size(&it.job)))
+    {
+        return None;
     }
     for member in &group[1..] {
         check_member(member, group[0].name(), problems);
@@ -118,8 +145,8 @@ fn one_job<'a>(
             let own = object(&step);
             keys.retain(|key, _| key == "name" || !own.contains_key(key));
             let awaited = |condition| {
-                let mut all = dependencies.iter();
-                all.find(|one| one.after.name == name && one.after.condition == condition)
+                let mut all = dependencies.get(&name).into_iter().flatten();
+                all.find(|one| one.after.condition == condition)
             };
             step.wait = awaited(Condition::Healthy).is_none().then_some(false);
             let role = format!("`{name}` is a sidecar of the job `{owner}`");
@@ -249,7 +276,8 @@ fn unite(all: &mut Map<String, Value>, more: Map<String, Value>) -> Vec<String> 
     for (key, value) in more {
         let agrees = match (all.entry(&key).or_insert_with(|| value.clone()), value) {
             (Value::Array(known), Value::Array(mut more)) => {
-                more.retain(|item| !known.contains(item));
+                let present: HashSet<&Value> = known.iter().collect();
+                more.retain(|item| !present.contains(item));
                 known.append(&mut more);
                 true
             }

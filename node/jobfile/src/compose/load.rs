@@ -1,7 +1,9 @@
 //! Combines the files of a project into one model: substitutes variables, resolves `include` and `extends`, and merges.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use super::VARIABLES;
 use super::context::{FileContext, Scope};
@@ -9,6 +11,7 @@ use super::merge::{apply_tags, merged};
 use super::problems::Problems;
 use super::read::{items, map, scalar, texts};
 use super::yaml::{Fault, Key, Merge, Node, Value};
+use crate::budget::{JOB, VALUE};
 
 /// Maximum length of a chain of `extends` or `include`.
 const MAX_DEPTH: usize = 16;
@@ -24,14 +27,104 @@ pub(super) struct Definition {
     pub(super) is_incomplete: bool,
 }
 
+impl Definition {
+    pub(super) fn take_problems(&mut self) -> Problems {
+        let none = Problems::new(&self.problems.budget);
+        std::mem::replace(&mut self.problems, none)
+    }
+}
+
+/// The entries of a top-level section, in the order of their first definitions.
+#[derive(Default)]
+pub(super) struct Section {
+    /// `None` for an entry that a later file has removed.
+    entries: Vec<Option<Definition>>,
+    positions: HashMap<String, usize>,
+}
+
+impl Section {
+    pub(super) fn get(&self, key: &str) -> Option<&Definition> {
+        self.entries[*self.positions.get(key)?].as_ref()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Definition> {
+        self.entries.iter().flatten()
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Definition> {
+        self.entries.iter_mut().flatten()
+    }
+
+    pub(super) fn into_entries(self) -> impl Iterator<Item = Definition> {
+        self.entries.into_iter().flatten()
+    }
+
+    /// Merges an entry over the one with the same key. `node` is `None` if it could not be loaded.
+    fn define(&mut self, key: &Key, node: Option<Node>, problems: Problems) {
+        let empty = || Node::new(key.line, Value::Null);
+        let is_incomplete = node.is_none();
+        let node = node.unwrap_or_else(empty);
+        if node.merge != Merge::Join
+            && let Some(at) = self.positions.remove(&key.text)
+        {
+            self.entries[at] = None;
+        }
+        if node.merge == Merge::Reset {
+            return;
+        }
+        let at = *self
+            .positions
+            .entry(key.text.clone())
+            .or_insert(self.entries.len());
+        self.entries
+            .resize_with(self.entries.len().max(at + 1), || None);
+        let known = self.entries[at].get_or_insert_with(|| Definition {
+            key: key.clone(),
+            node: empty(),
+            problems: Problems::new(&problems.budget),
+            is_incomplete,
+        });
+        // Merging passes over the earlier definition.
+        problems.budget.work(known.node.size() / VALUE);
+        known.node = merged(std::mem::replace(&mut known.node, empty()), node);
+        apply_tags(&mut known.node);
+        known.problems.append(problems);
+        known.is_incomplete |= is_incomplete;
+    }
+}
+
+/// The `services` of a file, which `extends` refers to by name.
+struct Bases<'a> {
+    section: Cow<'a, Node>,
+    positions: HashMap<String, usize>,
+}
+
+impl<'a> Bases<'a> {
+    fn new(section: Cow<'a, Node>) -> Self {
+        let keys = map(&section, "").unwrap_or_default().iter();
+        let positions = keys.map(|(key, _)| key.text.clone()).zip(0..).collect();
+        Self { section, positions }
+    }
+
+    fn get(&self, name: &str) -> Option<&Node> {
+        let (_, node) = map(&self.section, "")
+            .ok()?
+            .get(*self.positions.get(name)?)?;
+        Some(node)
+    }
+}
+
+/// The files that the `extends` of one file have named. They share its variables.
+type Opened = HashMap<PathBuf, Rc<Bases<'static>>>;
+
 /// The top-level sections of a project.
 #[derive(Default)]
 pub(super) struct Model {
-    pub(super) services: Vec<Definition>,
-    pub(super) networks: Vec<Definition>,
-    pub(super) volumes: Vec<Definition>,
-    pub(super) configs: Vec<Definition>,
-    pub(super) secrets: Vec<Definition>,
+    pub(super) services: Section,
+    pub(super) networks: Section,
+    pub(super) volumes: Section,
+    pub(super) configs: Section,
+    pub(super) secrets: Section,
     /// Whether a file could not be loaded, so that any entry may be missing.
     pub(super) is_incomplete: bool,
 }
@@ -48,6 +141,9 @@ impl Loader<'_, '_> {
     /// Merges a file over the earlier ones, after the files that it includes.
     pub(super) fn add(&mut self, root: Result<Node, Fault>, problems: &mut Problems) {
         let added = root.and_then(|root| self.add_sections(&root, problems));
+        if let Err(fault) = &added {
+            self.context.note_excess(fault.line);
+        }
         self.model.is_incomplete |= problems.check(added).is_none();
     }
 
@@ -74,22 +170,34 @@ impl Loader<'_, '_> {
                 }
             };
             if section.merge != Merge::Join {
-                all.clear();
+                *all = Section::default();
             }
             if section.merge == Merge::Reset {
                 continue;
             }
             let entries = map(section, &format!("`{}`", name.text))?;
+            let (bases, mut opened) = (Bases::new(Cow::Borrowed(section)), Opened::new());
+            let size = if name.text == "services" {
+                JOB
+            } else {
+                8 * VALUE
+            };
+            let project = self.context.project.as_ref().map_or(0, String::len);
             for (key, node) in entries
                 .iter()
                 .filter(|(key, _)| !key.text.starts_with("x-"))
             {
-                let mut own = Problems::default();
+                // The names of jobs, networks and volumes repeat the key and the project.
+                problems
+                    .budget
+                    .take_at(key.line, size + 4 * (project + key.text.len()))?;
+                let mut own = Problems::new(&problems.budget);
                 let node = match name.text.as_str() {
-                    "services" => extended(node, section, 0, self.context, &mut own),
+                    "services" => extended(node, &bases, 0, &mut opened, self.context, &mut own),
                     _ => self.context.filled(node, &mut own),
                 };
-                define(all, key, own.check(node), own);
+                all.define(key, own.check(node), own);
+                problems.budget.check_at(key.line)?;
             }
         }
         Ok(())
@@ -139,7 +247,10 @@ impl Loader<'_, '_> {
             variables.extend(pairs);
         }
         // The variables of the including file take precedence.
-        variables.extend(BTreeMap::clone(&self.context.scope(line).variables));
+        let inherited = self.context.scope(line).variables;
+        problems.budget.take_copy(&*inherited);
+        problems.budget.take_at(line, 2 * VALUE * inherited.len())?;
+        variables.extend(BTreeMap::clone(&inherited));
         let scope = Scope::new(&directory, variables);
         for file in files {
             let real = file.canonicalize().unwrap_or_else(|_| file.clone());
@@ -164,39 +275,12 @@ pub(super) fn parent(file: &Path) -> &Path {
     file.parent().unwrap_or_else(|| Path::new(""))
 }
 
-/// Merges an entry over the one with the same key. `node` is `None` if it could not be loaded.
-fn define(all: &mut Vec<Definition>, key: &Key, node: Option<Node>, problems: Problems) {
-    let empty = || Node::new(key.line, Value::Null);
-    let is_incomplete = node.is_none();
-    let node = node.unwrap_or_else(empty);
-    if node.merge != Merge::Join {
-        all.retain(|known| known.key.text != key.text);
-    }
-    if node.merge == Merge::Reset {
-        return;
-    }
-    let at = all.iter().position(|known| known.key.text == key.text);
-    let at = at.unwrap_or_else(|| {
-        all.push(Definition {
-            key: key.clone(),
-            node: empty(),
-            problems: Problems::default(),
-            is_incomplete,
-        });
-        all.len() - 1
-    });
-    let known = &mut all[at];
-    known.node = merged(std::mem::replace(&mut known.node, empty()), node);
-    apply_tags(&mut known.node);
-    known.problems.append(problems);
-    known.is_incomplete |= is_incomplete;
-}
-
 /// Returns one of `services` with variables substituted, merged over the service that it extends.
 fn extended(
     service: &Node,
-    services: &Node,
+    services: &Bases<'_>,
     depth: usize,
+    opened: &mut Opened,
     context: &mut FileContext<'_>,
     problems: &mut Problems,
 ) -> Result<Node, Fault> {
@@ -226,7 +310,7 @@ fn extended(
     let name = name.ok_or_else(|| Fault::new(line, "`extends` names no `service`"))?;
     let other;
     let services = match file {
-        None => Some(services),
+        None => services,
         Some(file) => {
             let file = context.path(
                 line,
@@ -234,29 +318,32 @@ fn extended(
                 "`extends.file`",
                 "copy the service into this file",
             )?;
-            let directory = parent(&file).to_owned();
-            let scope = Scope {
-                directory,
-                ..context.scope(line)
+            other = match opened.get(&file) {
+                Some(bases) => Rc::clone(bases),
+                None => {
+                    let directory = parent(&file).to_owned();
+                    let scope = Scope {
+                        directory,
+                        ..context.scope(line)
+                    };
+                    let root = context.open(line, &file, scope)?;
+                    let section = root.get("services").cloned();
+                    let section = section.unwrap_or_else(|| Node::new(line, Value::Null));
+                    let bases = Rc::new(Bases::new(Cow::Owned(section)));
+                    Rc::clone(opened.entry(file).or_insert(bases))
+                }
             };
-            other = context.open(line, &file, scope)?;
-            other.get("services")
+            &*other
         }
     };
-    let find = |services: &Node| {
-        let found = map(services, "")
-            .ok()?
-            .iter()
-            .find(|(key, _)| key.text == name);
-        found.map(|(_, node)| node.clone())
-    };
-    let Some((base, services)) = services.and_then(find).zip(services) else {
+    let Some(base) = services.get(&name) else {
         return Err(Fault::new(
             line,
             format!("`extends`: there is no service `{name}`"),
         ));
     };
-    let mut base = extended(&base, services, depth + 1, context, problems)?;
+    let mut base = extended(base, services, depth + 1, opened, context, problems)?;
+    context.budget.work(base.size() / VALUE);
     apply_tags(&mut base);
     // A tag on the service itself applies to earlier files, not to its base.
     let merge = std::mem::take(&mut own.merge);

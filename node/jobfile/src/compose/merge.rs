@@ -1,5 +1,7 @@
 //! Compose's rules for merging one file or service over another.
 
+use std::collections::HashMap;
+
 use super::yaml::{Key, Merge, Node, Value};
 
 /// Returns `over` merged onto `base`. The result keeps the tags of `over`, so that they can apply to a further base.
@@ -41,8 +43,14 @@ fn merge(base: Node, over: Node, path: &str) -> Node {
     let (base, over) = (long_form(base, path), long_form(over, path));
     let value = match (base.value, over.value) {
         (Value::Map(mut all), Value::Map(more)) => {
-            for (key, node) in more {
-                match all.iter_mut().find(|(known, _)| known.text == key.text) {
+            let keys = all.iter().map(|(key, _)| key.text.as_str());
+            let known: HashMap<&str, usize> = keys.zip(0..).collect();
+            let positions: Vec<_> = more
+                .iter()
+                .map(|(key, _)| known.get(&*key.text).copied())
+                .collect();
+            for ((key, node), at) in more.into_iter().zip(positions) {
+                match at.and_then(|at| all.get_mut(at)) {
                     // In these maps a key without a value also overrides the base.
                     Some(under) if is_pairs(path) => *under = (key, node),
                     Some((known, under)) => {
@@ -90,7 +98,7 @@ fn long_form(node: Node, path: &str) -> Node {
         (Value::List(list), _)
             if is_pairs(path) || [".depends_on", ".networks"].contains(&path) =>
         {
-            let mut all: Vec<(Key, Node)> = Vec::new();
+            let (mut all, mut positions) = (Vec::new(), HashMap::new());
             for item in list {
                 // The parser of the key reports an item that is not a string.
                 let Some(text) = text(item) else { return node };
@@ -103,10 +111,12 @@ fn long_form(node: Node, path: &str) -> Node {
                     Some((name, value)) => (name, scalar(value)),
                     None => (text, Value::Null),
                 };
-                all.retain(|(known, _)| known.text != name);
-                all.extend((!name.is_empty()).then(|| entry(item.line, name, value)));
+                if let Some(earlier) = positions.insert(name, all.len()) {
+                    all[earlier] = None;
+                }
+                all.push((!name.is_empty()).then(|| entry(item.line, name, value)));
             }
-            Value::Map(all)
+            Value::Map(all.into_iter().flatten().collect())
         }
         _ => return node,
     };
@@ -123,26 +133,27 @@ pub(super) fn one_or_more(node: &Node) -> &[Node] {
 }
 
 /// Appends a list. An item replaces an earlier one with the same identity.
-fn appended(mut all: Vec<Node>, more: Vec<Node>, path: &str) -> Vec<Node> {
-    let mut known: Vec<_> = all.iter().map(|node| identity(node, path)).collect();
+fn appended(base: Vec<Node>, more: Vec<Node>, path: &str) -> Vec<Node> {
+    let (mut all, mut positions) = (Vec::new(), HashMap::new());
+    for node in base {
+        positions.entry(identity(&node, path)).or_insert(all.len());
+        all.push(Some(node));
+    }
     for node in more {
-        let own = identity(&node, path);
-        match known.iter().position(|known| *known == own) {
+        let at = positions.entry(identity(&node, path)).or_insert(all.len());
+        match all.get_mut(*at) {
             // Mounts keep the order that `extends` has always given them.
-            Some(at) if path == ".volumes" || path == ".devices" => {
-                all.remove(at);
-                known.remove(at);
-            }
-            Some(at) => {
-                all[at] = node;
+            Some(earlier) if path == ".volumes" || path == ".devices" => *earlier = None,
+            Some(earlier) => {
+                *earlier = Some(node);
                 continue;
             }
             None => {}
         }
-        all.push(node);
-        known.push(own);
+        *at = all.len();
+        all.push(Some(node));
     }
-    all
+    all.into_iter().flatten().collect()
 }
 
 /// Returns the text by which an item of the list at `path` is unique.

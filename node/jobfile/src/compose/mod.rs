@@ -43,7 +43,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::JobFileError;
+use crate::budget::Budget;
 use crate::desired_jobs::DesiredJobs;
+use crate::validation::MAX_ERRORS;
 use context::{Environment, FileContext, Scope};
 pub(crate) use deploy::architecture;
 use load::{Loader, Model};
@@ -61,8 +63,6 @@ pub const VARIABLES: &str = ".env";
 const PROJECT: &str = "COMPOSE_PROJECT_NAME";
 /// The variable that lists the active profiles, separated by commas.
 const PROFILES: &str = "COMPOSE_PROFILES";
-/// Maximum number of errors that are reported.
-const MAX_ERRORS: usize = 200;
 
 /// Options that the caller supplies with the file.
 #[derive(Clone, Copy, Debug, Default)]
@@ -91,11 +91,12 @@ fn process_variable(name: &str) -> Option<String> {
 pub fn parse(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJobs, JobFileError> {
     let environment: Option<Environment<'_>> = (!asked.pasted).then_some(&process_variable);
     let directory = load::parent(Path::new(files.first().map_or("", |(name, _)| name)));
+    let budget = Budget::default();
     let (variables, mut warnings) = match environment {
-        Some(environment) => variables(directory, asked.env_files, environment)?,
+        Some(environment) => variables(directory, asked.env_files, environment, &budget)?,
         None => Default::default(),
     };
-    let mut context = FileContext::new(environment);
+    let mut context = FileContext::new(environment, &budget);
     let (mut desired, problems) = convert(
         files,
         asked,
@@ -123,13 +124,20 @@ pub fn parse(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJobs, Jo
     let shown = |(place, text)| format!("{place}: {text}");
     warnings.extend(located(others).map(shown));
     (desired.warnings, desired.apart) = (warnings, located(apart).map(shown).collect());
+    desired.size = budget.size();
     Ok(desired)
+}
+
+/// Parses the text of an environment file that may use no other variables.
+pub fn parse_variables(text: &str) -> Result<Vec<(String, String)>, String> {
+    env_file::parse(text, &mut Variables::new(&|_| None), &Budget::default())
 }
 
 /// Returns the files that `COMPOSE_FILE` lists for a command in `directory`.
 pub fn listed_files(directory: &Path, env_files: &[PathBuf]) -> Vec<PathBuf> {
     // The directory may hold no Compose project, so only `parse` reports errors in `.env`.
-    let (variables, _) = variables(directory, env_files, &process_variable).unwrap_or_default();
+    let (variables, _) =
+        variables(directory, env_files, &process_variable, &Budget::default()).unwrap_or_default();
     let variable = |name: &str| {
         let value = process_variable(name).or_else(|| variables.get(name).cloned());
         value.filter(|value| !value.is_empty())
@@ -148,6 +156,7 @@ fn variables(
     directory: &Path,
     env_files: &[PathBuf],
     environment: Environment<'_>,
+    budget: &Budget,
 ) -> Result<(BTreeMap<String, String>, Vec<String>), JobFileError> {
     let mut files = env_files.to_vec();
     if files.is_empty() {
@@ -168,7 +177,7 @@ fn variables(
         let file = path.display().to_string();
         let known = |name: &str| environment(name).or_else(|| all.get(name).cloned());
         let mut variables = Variables::new(&known);
-        let pairs = env_file::read(&path, &mut variables);
+        let pairs = env_file::read(&path, &mut variables, budget);
         let unset = variables.unset.iter();
         warnings.extend(
             unset.map(|name| {
@@ -187,11 +196,14 @@ fn convert(
     scope: &Scope,
     context: &mut FileContext<'_>,
 ) -> (DesiredJobs, Problems) {
-    let mut problems = Problems::default();
+    let mut problems = Problems::new(&context.budget);
     let roots = files
         .iter()
         .map(|(name, text)| context.parse(name, text, scope.clone()));
     let roots: Vec<_> = roots.collect();
+    if let Some(Err(fault)) = roots.iter().find(|root| root.is_err()) {
+        context.note_excess(fault.line);
+    }
     let name = roots
         .iter()
         .flatten()
@@ -209,6 +221,13 @@ fn convert(
         loader.add(root, &mut problems);
     }
     let desired = project::jobs(loader.model, asked, context, &mut problems);
+    if let Err(fault) = context
+        .budget
+        .check_at(*context.excess_line.get_or_init(|| 1))
+    {
+        // Any other error could be a consequence.
+        problems.errors = vec![fault];
+    }
     (desired, problems)
 }
 

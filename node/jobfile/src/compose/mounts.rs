@@ -8,7 +8,7 @@ use starling_spec::CopyPolicy;
 
 use super::context::FileContext;
 use super::keys::{POPULATED, PROPAGATION, RELABEL};
-use super::load::Definition;
+use super::load::{Definition, Section};
 use super::problems::Problems;
 use super::read::{boolean, bytes, external, items, options, scalar, unknown};
 use super::yaml::{Fault, Node, Value};
@@ -48,6 +48,10 @@ pub(super) fn mount(
 ) -> Option<(usize, String)> {
     let mut local = None;
     for node in problems.check(items(node, "`volumes`")).unwrap_or_default() {
+        if !problems.budget.holds() {
+            break;
+        }
+        let before = job.volumes.len();
         let mount = match node.value {
             Value::Map(_) => long_volume(node, problems),
             _ => short_volume(node, problems),
@@ -64,6 +68,10 @@ pub(super) fn mount(
             add(job, mount, volumes).map_err(|text| Fault::new(node.line, text))
         });
         problems.check(added);
+        // A mount repeats the name and the options of its volume.
+        problems
+            .budget
+            .take(job.volumes[before..].iter().map(String::len).sum());
     }
     local
 }
@@ -172,6 +180,9 @@ fn short_volume(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
         mount.kind = Kind::Bind;
     }
     for option in options.split(',').filter(|option| !option.is_empty()) {
+        if !problems.budget.holds() {
+            break;
+        }
         match option {
             "ro" => mount.read_only = true,
             "z" | "Z" if is_path(source) => {
@@ -265,12 +276,12 @@ fn mount_option(
 /// Parses the top-level volumes. Drivers and options are rejected, except for a local bind, because ignoring them would
 /// give a different volume.
 pub(super) fn declared<'a>(
-    definitions: &'a [Definition],
+    definitions: &'a Section,
     project: Option<&str>,
     problems: &mut Problems,
 ) -> Volumes<'a> {
     let mut volumes = Volumes::new();
-    for Definition { key, node, .. } in definitions {
+    for Definition { key, node, .. } in definitions.iter() {
         let (mut name, mut is_external, mut bound) = (None, false, None);
         problems.section(node, &format!("volumes.{}", key.text), |key, node, _| {
             match key {

@@ -41,6 +41,20 @@ pub fn gathered(job: &JobRequest) -> Option<String> {
     ))
 }
 
+/// Returns the words of a job that [`mentions`] could find.
+pub(super) fn possible_hosts(job: &JobRequest) -> impl Iterator<Item = &str> {
+    let texts = job
+        .env
+        .values()
+        .chain(job.entrypoint.iter().flatten())
+        .chain(&job.command);
+    texts.flat_map(|text| text.split(|c| !is_part_of_word(c)))
+}
+
+fn is_part_of_word(c: char) -> bool {
+    c.is_alphanumeric() || "-_.".contains(c)
+}
+
 /// Returns where a job refers to the host `name`: in a variable or in its command.
 pub(super) fn mentions(job: &JobRequest, name: &str) -> Option<String> {
     let variable = job.env.iter().find(|(key, value)| {
@@ -60,12 +74,11 @@ pub(super) fn mentions(job: &JobRequest, name: &str) -> Option<String> {
 
 /// Whether `text` uses `name` as a host: before a port, or after `//` or `@`.
 fn addresses(text: &str, name: &str) -> bool {
-    let part_of_word = |c: char| c.is_alphanumeric() || "-_.".contains(c);
     text.match_indices(name).any(|(at, _)| {
         let before = text[..at].chars().next_back();
         let mut after = text[at + name.len()..].chars();
         let (next, digit) = (after.next(), after.next());
-        if before.is_some_and(part_of_word) || next.is_some_and(part_of_word) {
+        if before.is_some_and(is_part_of_word) || next.is_some_and(is_part_of_word) {
             return false;
         }
         let port = next == Some(':') && digit.is_some_and(|c| c.is_ascii_digit());

@@ -1,12 +1,12 @@
 //! Compose networks. Each becomes a Starling network on every node that runs its containers. An external network
 //! belongs to the container runtime.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use starling_api::NetworkRequest;
 
-use super::load::Definition;
+use super::load::{Definition, Section};
 use super::merge::one_or_more;
 use super::names::are_together;
 use super::prefixed;
@@ -17,6 +17,8 @@ use super::yaml::{Fault, Key, Node, Value};
 
 /// The network of services that name none.
 const DEFAULT: &str = "default";
+/// The size of a network's options in a job, in addition to their entries.
+const NETWORK: usize = 2 << 10;
 
 /// A declared network.
 #[derive(Default)]
@@ -34,7 +36,7 @@ struct Network<'a> {
 /// Attaches each service to the networks that it lists, or else to the default network.
 pub(super) fn connect(
     all: &mut [Service<'_>],
-    definitions: &[Definition],
+    definitions: &Section,
     project: Option<&str>,
     problems: &mut Problems,
 ) {
@@ -46,7 +48,7 @@ pub(super) fn connect(
             ..Network::default()
         },
     )]);
-    for definition in definitions {
+    for definition in definitions.iter() {
         networks.insert(
             &definition.key.text,
             declared(definition, project, problems),
@@ -55,6 +57,12 @@ pub(super) fn connect(
     for service in all.iter_mut() {
         let joined = join(service, &mut networks, problems);
         problems.check(joined);
+    }
+    let mut members: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+    for (at, service) in all.iter().enumerate() {
+        for name in service.job.networks.keys() {
+            members.entry(name.clone()).or_default().push(at);
+        }
     }
     for (key, mut network) in networks {
         let path = format!("networks.{key}.ipam");
@@ -67,20 +75,25 @@ pub(super) fn connect(
         if network.external || network.options == NetworkRequest::default() {
             continue;
         }
-        let members = all
-            .iter_mut()
-            .filter(|it| it.job.networks.contains_key(&network.name));
-        let mut members: Vec<_> = members.collect();
-        for service in &mut members {
-            let options = &mut service.job.engine.get_or_insert_default().network_options;
+        let members = members.get(&network.name).map_or(&[][..], Vec::as_slice);
+        for at in members {
+            if !(problems.budget.take(NETWORK + network.name.len())
+                && problems.budget.take_copy(&network.options))
+            {
+                return;
+            }
+            let options = &mut all[*at].job.engine.get_or_insert_default().network_options;
             options.insert(network.name.clone(), network.options.clone());
         }
-        if has_addresses && members.len() > 1 && !are_together(members.iter().map(|it| &it.job)) {
+        if has_addresses
+            && members.len() > 1
+            && !are_together(members.iter().map(|at| &all[*at].job))
+        {
             let text = format!(
                 "the static addresses in network `{key}` are reachable on the same node only: use service names, \
                  or pin the services to one node with `--on NODE`"
             );
-            problems.warn(members[0].line("networks"), text);
+            problems.warn(all[members[0]].line("networks"), text);
         }
     }
 }
@@ -212,6 +225,13 @@ fn join(
             );
             continue;
         };
+        // Several keys can name one network, so the job may have aliases in it already.
+        problems
+            .budget
+            .take_copy(&(&service.aliases, job.networks.get(&network.name)));
+        problems
+            .budget
+            .take_at(line, 3 * network.name.len() + service.key.text.len())?;
         let mut aliases = service.aliases.clone();
         let read = |key: &str, node: &Node, _: &mut Problems| {
             match key {
@@ -237,11 +257,12 @@ fn join(
             problems.section(node, "networks", read);
         }
         let names = job.networks.entry(network.name.clone()).or_default();
-        for alias in aliases {
-            if !names.contains(&alias) {
-                names.push(alias);
-            }
-        }
+        let mut known = BTreeSet::from_iter(names.iter().cloned());
+        names.extend(
+            aliases
+                .into_iter()
+                .filter(|alias| known.insert(alias.clone())),
+        );
         let options = job.engine.get_or_insert_default();
         if network.external {
             options.external_networks.push(network.name.clone());

@@ -1,8 +1,11 @@
 //! A service's `ports`, in their short and their long form.
 
+use std::ops::RangeInclusive;
+
 use super::problems::Problems;
 use super::read::{items, scalar};
 use super::yaml::{Fault, Node, Value};
+use crate::budget::Budget;
 
 /// Maximum number of ports in a range. A larger range is probably a typo.
 const MAX_RANGE: u16 = 64;
@@ -12,21 +15,56 @@ pub(super) fn ports(node: &Node, problems: &mut Problems) -> Result<Vec<String>,
     let mut ports = Vec::new();
     for node in items(node, "`ports`")? {
         let read = entry(node, problems);
-        ports.extend(problems.check(read).unwrap_or_default());
+        if let Some(range) = problems.check(read)
+            && problems.budget.take_each(
+                range.inside.len(),
+                range.address.len() + range.protocol.len(),
+            )
+        {
+            ports.extend(range.each());
+        }
     }
     Ok(ports)
 }
 
-/// Returns the same text for all ways to write a port.
-pub(super) fn identity(node: &Node) -> Option<String> {
-    let ports = entry(node, &mut Problems::default()).ok()?;
-    let plain = ports
-        .iter()
-        .map(|port| port.trim_start_matches("0.0.0.0:").trim_end_matches("/tcp"));
-    Some(plain.collect::<Vec<_>>().join(" "))
+/// The ports of one entry.
+struct Range {
+    /// Empty, or ends with `:`.
+    address: String,
+    /// The first port on the node. `None` if the node chooses them.
+    outside: Option<u16>,
+    inside: RangeInclusive<u16>,
+    /// Empty, or starts with `/`.
+    protocol: String,
 }
 
-fn entry(node: &Node, problems: &mut Problems) -> Result<Vec<String>, Fault> {
+impl Range {
+    fn each(&self) -> impl Iterator<Item = String> {
+        self.inside.clone().map(|inside| {
+            let outside = self
+                .outside
+                .map_or(0, |first| first + (inside - self.inside.start()));
+            format!("{}{outside}:{inside}{}", self.address, self.protocol)
+        })
+    }
+}
+
+/// Returns the same text for all ways to write a port.
+pub(super) fn identity(node: &Node) -> Option<String> {
+    let Range {
+        address,
+        outside,
+        inside,
+        protocol,
+    } = entry(node, &mut Problems::new(&Budget::default())).ok()?;
+    let (address, protocol) = (
+        address.trim_start_matches("0.0.0.0:"),
+        protocol.trim_end_matches("/tcp"),
+    );
+    Some(format!("{address}{outside:?}:{inside:?}{protocol}"))
+}
+
+fn entry(node: &Node, problems: &mut Problems) -> Result<Range, Fault> {
     let text = match node.value {
         Value::Map(_) => long_port(node, problems)?,
         _ => scalar(node)?,
@@ -36,7 +74,7 @@ fn entry(node: &Node, problems: &mut Problems) -> Result<Vec<String>, Fault> {
 
 /// Parses `[[ADDRESS:]HOST_PORT:]CONTAINER_PORT[/PROTOCOL]`. The ports may be ranges of equal length. Without a host
 /// port, the node chooses one.
-fn short_port(text: &str) -> Result<Vec<String>, String> {
+fn short_port(text: &str) -> Result<Range, String> {
     let (numbers, protocol) = match text.split_once('/') {
         Some((numbers, protocol)) => (numbers, format!("/{}", protocol.to_ascii_lowercase())),
         None => (text, String::new()),
@@ -46,21 +84,21 @@ fn short_port(text: &str) -> Result<Vec<String>, String> {
         Some((address, outside)) => (format!("{address}:"), outside),
         None => (String::new(), outside),
     };
-    if ["", "0"].contains(&outside) {
-        let dynamic = |inside| format!("{address}0:{inside}{protocol}");
-        return Ok(range(inside)?.map(dynamic).collect());
-    }
-    let (outside, inside) = (range(outside)?, range(inside)?);
-    if outside.len() != inside.len() {
+    let outside = (!["", "0"].contains(&outside)).then(|| range(outside));
+    let (outside, inside) = (outside.transpose()?, range(inside)?);
+    if outside.as_ref().is_some_and(|it| it.len() != inside.len()) {
         return Err(format!("`{text}`: the ranges differ in length"));
     }
-    let pairs = outside.zip(inside);
-    Ok(pairs
-        .map(|(outside, inside)| format!("{address}{outside}:{inside}{protocol}"))
-        .collect())
+    let outside = outside.map(|it| *it.start());
+    Ok(Range {
+        address,
+        outside,
+        inside,
+        protocol,
+    })
 }
 
-fn range(text: &str) -> Result<std::ops::RangeInclusive<u16>, String> {
+fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let number = |text: &str| text.parse::<u16>().ok().filter(|number| *number > 0);
     match (number(first), number(last)) {
@@ -94,7 +132,9 @@ fn long_port(node: &Node, problems: &mut Problems) -> Result<String, Fault> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
+    fn short_port(text: &str) -> Result<Vec<String>, String> {
+        Ok(super::short_port(text)?.each().collect())
+    }
 
     #[test]
     fn short_ports_may_be_ranges() {

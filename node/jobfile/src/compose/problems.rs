@@ -5,31 +5,53 @@ use std::collections::BTreeSet;
 use super::keys;
 use super::read::{Warnings, line, options, unknown};
 use super::yaml::{Fault, Key, Node};
+use crate::budget::{Budget, VALUE};
 
 /// The errors and warnings found so far.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Problems {
     pub(super) errors: Vec<Fault>,
     pub(super) warnings: Warnings,
     /// Lines whose variables could not be substituted. Further errors on them would only be consequences.
     unfilled: BTreeSet<usize>,
+    pub(super) budget: Budget,
 }
 
 impl Problems {
+    pub(super) fn new(budget: &Budget) -> Self {
+        Self {
+            errors: Vec::new(),
+            warnings: Vec::new(),
+            unfilled: BTreeSet::new(),
+            budget: budget.clone(),
+        }
+    }
+
+    /// Returns the fault if the budget has space for it and for its copies in the output.
+    fn admit(&self, fault: Fault) -> Option<Fault> {
+        self.budget
+            .take(3 * (VALUE + fault.text.len()))
+            .then_some(fault)
+    }
+
     pub(super) fn warn(&mut self, line: usize, text: impl Into<String>) {
-        self.warnings.push(Fault::new(line, text));
+        self.add_warning(Fault::new(line, text));
+    }
+
+    pub(super) fn add_warning(&mut self, fault: Fault) {
+        self.warnings.extend(self.admit(fault));
     }
 
     pub(super) fn refuse(&mut self, line: usize, text: impl Into<String>) {
         if !self.unfilled.contains(&line) {
-            self.errors.push(Fault::new(line, text));
+            self.errors.extend(self.admit(Fault::new(line, text)));
         }
     }
 
     /// Records a failed substitution.
     pub(super) fn refuse_variable(&mut self, fault: Fault) {
         self.unfilled.insert(fault.line);
-        self.errors.push(fault);
+        self.errors.extend(self.admit(fault));
     }
 
     /// Records the error of `result`, or returns its value.
@@ -41,7 +63,7 @@ impl Problems {
     pub(super) fn append(&mut self, mut other: Self) {
         self.errors.append(&mut other.errors);
         self.warnings.append(&mut other.warnings);
-        self.unfilled.append(&mut other.unfilled);
+        self.unfilled.extend(other.unfilled);
     }
 
     /// Calls `read` for each key of the map at `path`. It returns whether it implements the key.
@@ -53,6 +75,9 @@ impl Problems {
     ) {
         let entries = self.check(options(node, &format!("`{path}`")).map(Vec::from_iter));
         for (key, node) in entries.unwrap_or_default() {
+            if !self.budget.work(1) {
+                return;
+            }
             let is_implemented = read(&key.text, node, self);
             if self.check(is_implemented) == Some(false) {
                 self.unimplemented(key, node, &format!("{path}.{}", key.text));

@@ -1,6 +1,6 @@
 //! Converts the merged model of a project into jobs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem::take;
 
 use starling_api::RuntimeRequest;
@@ -8,7 +8,7 @@ use starling_api::RuntimeRequest;
 use super::contents::{self, Kind};
 use super::context::FileContext;
 use super::depends::order;
-use super::load::{Definition, Model};
+use super::load::{Definition, Model, Section};
 use super::problems::Problems;
 use super::read::texts;
 use super::routers::Routers;
@@ -37,11 +37,11 @@ pub(super) fn jobs(
         &mut model.configs,
         &mut model.secrets,
     ];
-    for definition in sections.into_iter().flatten() {
-        problems.append(take(&mut definition.problems));
+    for definition in sections.into_iter().flat_map(Section::iter_mut) {
+        problems.append(definition.take_problems());
     }
     let (chosen, mut absent) = choose(take(&mut model.services), asked, context, problems);
-    if model.is_incomplete {
+    if model.is_incomplete || !context.budget.holds() {
         // Any further error could be a consequence of the missing file.
         return DesiredJobs::default();
     }
@@ -55,6 +55,9 @@ pub(super) fn jobs(
         problems.refuse(1, text);
     }
     let all = services(&chosen, &model, asked, context, problems);
+    if !context.budget.holds() {
+        return DesiredJobs::default();
+    }
     // Zero replicas disable a service.
     let (mut all, off): (Vec<_>, Vec<_>) = all
         .into_iter()
@@ -67,13 +70,17 @@ pub(super) fn jobs(
         return DesiredJobs::default();
     };
     let mut all = groups::combine(all, problems);
-    for group in all.iter().filter(|it| !it.job.sidecars.is_empty()) {
+    for group in all.iter_mut().filter(|it| !it.job.sidecars.is_empty()) {
         if problems.errors.is_empty() {
             checks::validate(group, problems);
         }
     }
-    all.sort_by_key(|it| chosen.iter().position(|known| known.key.text == it.name()));
-    checks::warn(&all, &mut problems.warnings);
+    let names = chosen.iter().map(|it| it.key.text.as_str());
+    let positions: HashMap<&str, usize> = names.zip(0..).collect();
+    all.sort_by_cached_key(|it| positions.get(it.name()).copied());
+    if problems.errors.is_empty() {
+        checks::warn(&all, problems);
+    }
     let jobs = in_order(all, problems)
         .into_iter()
         .flatten()
@@ -105,7 +112,7 @@ pub(super) fn jobs(
 
 /// Selects the services that have no profile or an active one. The others are not validated.
 fn choose(
-    services: Vec<Definition>,
+    services: Section,
     asked: Asked<'_>,
     context: &FileContext<'_>,
     problems: &mut Problems,
@@ -121,7 +128,7 @@ fn choose(
     };
     let is_active = |name: &String| active.contains(&name.as_str()) || active.contains(&"*");
     let (mut chosen, mut absent) = (Vec::new(), Absent::default());
-    for mut service in services {
+    for mut service in services.into_entries() {
         let profiles = service
             .node
             .get("profiles")
@@ -133,7 +140,7 @@ fn choose(
             absent.skipped.insert(name, first.clone());
             continue;
         }
-        problems.append(take(&mut service.problems));
+        problems.append(service.take_problems());
         if service.is_incomplete {
             absent.disabled.insert(name);
         } else {
@@ -152,10 +159,13 @@ fn services<'a>(
     problems: &mut Problems,
 ) -> Vec<Service<'a>> {
     let project = context.project.as_deref();
-    let all = chosen
-        .iter()
-        .map(|it| service(&it.key, &it.node, context, problems));
-    let mut all: Vec<_> = all.collect();
+    let mut all = Vec::with_capacity(chosen.len());
+    for Definition { key, node, .. } in chosen {
+        all.push(service(key, node, context, problems));
+        if context.note_excess(key.line) {
+            return Vec::new();
+        }
+    }
     add_links(&mut all, problems);
     groups::resolve(&mut all, problems);
     restart::apply_swarm_rules(&mut all, problems);
@@ -165,7 +175,7 @@ fn services<'a>(
         service.labels.extend(service.job.labels.clone());
         add_exposed_port(service);
     }
-    let routers = Routers::new(all.iter().map(|service| &service.labels));
+    let routers = Routers::new(all.iter().map(|service| &service.labels), &context.budget);
     for service in &mut all {
         let job = &mut service.job;
         job.project.clone_from(&context.project);
@@ -189,6 +199,9 @@ fn services<'a>(
         job.engine
             .take_if(|engine| *engine == RuntimeRequest::default());
         checks::validate(service, problems);
+        if context.note_excess(service.key.line) {
+            break;
+        }
     }
     all
 }
@@ -222,9 +235,11 @@ fn add_links(all: &mut [Service<'_>], problems: &mut Problems) {
         );
     }
     let links: Vec<_> = all.iter_mut().flat_map(|it| take(&mut it.links)).collect();
+    let keys = all.iter().map(|it| it.key.text.as_str());
+    let positions: HashMap<&str, usize> = keys.zip(0..).collect();
     for link in links {
         // A missing service is reported as a missing dependency.
-        let Some(service) = all.iter_mut().find(|it| it.name() == link.service) else {
+        let Some(service) = positions.get(&*link.service).map(|at| &mut all[*at]) else {
             continue;
         };
         match names.insert(link.alias.clone(), link.service.clone()) {

@@ -16,24 +16,30 @@ use starling_request::spec_from_request;
 use middlewares::Definitions;
 use rule::Name;
 
+use crate::budget::{Budget, size};
+
 /// The usual names of the entry points for ports 80 and 443, without `-` and `_`. Others may be private networks.
 pub(crate) const HTTP_ENTRY_POINTS: [&str; 4] = ["web", "http", "insecure", "webinsecure"];
 pub(crate) const HTTPS_ENTRY_POINTS: [&str; 5] =
     ["websecure", "https", "secure", "websecured", "webtls"];
 const OVERRIDE: &str =
     "To publish it anyway, use `x-publish`, or `x-routes` with the same protection";
+/// The size of a router or a route, in addition to its texts.
+const ROUTE: usize = 2 << 10;
+/// The steps that the validation of a route takes.
+const CHECK_STEPS: usize = 50;
 
 type Labels = BTreeMap<String, String>;
 /// The labels of a router, service or middleware, by the lower-case key after its name.
 pub(crate) type Settings = BTreeMap<String, String>;
 
 /// The objects that the labels `traefik.KIND.NAME.KEY` define.
-fn objects(labels: &Labels, kind: &str) -> BTreeMap<String, Settings> {
+fn objects(labels: &Labels, kind: &str, budget: &Budget) -> BTreeMap<String, Settings> {
     let mut objects = BTreeMap::<String, Settings>::new();
     let mut enable = labels
         .iter()
         .filter(|(key, _)| key.eq_ignore_ascii_case("traefik.enable"));
-    if enable.any(|(_, on)| !is_true(on)) {
+    if !budget.search(labels.len()) || enable.any(|(_, on)| !is_true(on)) {
         return objects;
     }
     let prefix = format!("traefik.{kind}.");
@@ -42,6 +48,10 @@ fn objects(labels: &Labels, kind: &str) -> BTreeMap<String, Settings> {
             && start.eq_ignore_ascii_case(&prefix)
             && let Some((name, key)) = rest.split_once('.')
         {
+            let is_new = !objects.contains_key(name);
+            if !budget.take(usize::from(is_new) * ROUTE / 2 + label.len() + value.len()) {
+                break;
+            }
             let settings = objects.entry(name.to_owned()).or_default();
             settings.insert(key.to_ascii_lowercase(), value.trim().to_owned());
         }
@@ -75,13 +85,23 @@ struct Router {
 }
 
 impl Router {
-    fn all(labels: &Labels) -> impl Iterator<Item = Self> + use<> {
-        let routers = objects(labels, "http.routers").into_iter();
-        routers.map(|(name, settings)| Self {
+    fn all(labels: &Labels, budget: &Budget) -> Vec<Self> {
+        let routers = objects(labels, "http.routers", budget).into_iter();
+        let routers = routers.map(|(name, settings)| Self {
             names: settings.get("rule").and_then(|rule| rule::names(rule)),
             name,
             settings,
-        })
+        });
+        routers
+            .take_while(|it| budget.take(it.names.iter().flatten().map(Name::size).sum()))
+            .collect()
+    }
+
+    /// The steps that a comparison with another router takes.
+    fn steps(&self) -> usize {
+        let length: usize = self.settings.values().map(String::len).sum();
+        let names = self.names.iter().flatten().count();
+        4 + self.settings.len() + length / 16 + names * names / 8
     }
 
     fn get(&self, key: &str) -> &str {
@@ -170,28 +190,59 @@ impl Router {
 pub(super) struct Routers {
     middlewares: Definitions,
     routers: Vec<Router>,
+    /// The positions of the routers for each host, in lower case.
+    hosts: BTreeMap<String, BTreeSet<usize>>,
     services: BTreeSet<String>,
+    budget: Budget,
 }
 
 impl Routers {
-    pub(super) fn new<'a>(all: impl IntoIterator<Item = &'a Labels>) -> Self {
+    pub(super) fn new<'a>(all: impl IntoIterator<Item = &'a Labels>, budget: &Budget) -> Self {
         let (mut middlewares, mut routers, mut services) =
             (Definitions::new(), Vec::new(), BTreeSet::new());
         for labels in all {
-            for (name, settings) in objects(labels, "http.middlewares") {
+            for (name, settings) in objects(labels, "http.middlewares", budget) {
                 let defined = middlewares
                     .entry(name)
                     .or_insert_with(|| Some(settings.clone()));
                 defined.take_if(|defined| *defined != settings);
             }
-            routers.extend(Router::all(labels));
-            services.extend(objects(labels, "http.services").into_keys());
+            routers.extend(Router::all(labels, budget));
+            services.extend(objects(labels, "http.services", budget).into_keys());
+        }
+        let mut hosts = BTreeMap::<String, BTreeSet<usize>>::new();
+        for (at, router) in routers.iter().enumerate() {
+            for name in router.names.iter().flatten() {
+                hosts
+                    .entry(name.host.to_ascii_lowercase())
+                    .or_default()
+                    .insert(at);
+            }
         }
         Self {
             middlewares,
             routers,
+            hosts,
             services,
+            budget: budget.clone(),
         }
+    }
+
+    /// The first router that [overrides](Router::overrides) `router`.
+    fn overriding(&self, router: &Router) -> Option<&Router> {
+        let names = router.names.iter().flatten();
+        let rivals = names.filter_map(|name| self.hosts.get(&name.host.to_ascii_lowercase()));
+        let rivals: BTreeSet<_> = rivals
+            .flatten()
+            .take_while(|_| self.budget.work(1))
+            .collect();
+        let (rivals, steps) = (
+            rivals.into_iter().map(|at| &self.routers[*at]),
+            router.steps(),
+        );
+        rivals
+            .take_while(|other| self.budget.work(steps + other.steps()))
+            .find(|other| other.overrides(router))
     }
 
     /// Adds the routers in a service's labels to its job, unless the job already publishes names. Returns warnings.
@@ -201,14 +252,14 @@ impl Routers {
         }
         let others = ["tcp.routers", "udp.routers"]
             .into_iter()
-            .flat_map(|kind| objects(labels, kind));
+            .flat_map(|kind| objects(labels, kind, &self.budget));
         let others = others.map(|(name, _)| {
             format!("router `{name}` is not published: the ingress routes only HTTP; use `ports` instead")
         });
         let mut warnings: Vec<String> = others.collect();
         let (mut accepted, mut refused) = (Vec::new(), Vec::new());
-        let routers: Vec<Router> = Router::all(labels).collect();
-        for router in &routers {
+        let routers = Router::all(labels, &self.budget);
+        for router in routers.iter().take_while(|_| self.budget.holds()) {
             match self.routes(router, labels, job, &mut warnings) {
                 Ok(routes) => accepted.extend(
                     routes
@@ -221,6 +272,15 @@ impl Routers {
         // The ingress has one route for both protocols. It redirects HTTP if the router for HTTPS differs.
         let (mut routes, mut withheld) = (Vec::new(), Vec::new());
         let rank = |router: &Router| (router.is_secure(), !router.is_http_only());
+        // Each name is compared with all other names and routers of the service.
+        let steps = routers.iter().map(Router::steps).sum::<usize>() + 4 * accepted.len();
+        let sizes: usize = accepted.iter().map(|(.., route)| size(route) / 64).sum();
+        if !self
+            .budget
+            .work(accepted.len().saturating_mul(steps + sizes))
+        {
+            return Vec::new();
+        }
         for (router, name, route) in &accepted {
             let key = |it: &Name| {
                 (
@@ -302,6 +362,7 @@ impl Routers {
             names,
             &mut options,
             notes,
+            &self.budget,
         ));
         if options.https_only && router.is_http_only() && problems.is_empty() {
             // The router only redirects. The route of the router for HTTPS does the same.
@@ -311,7 +372,7 @@ impl Routers {
         problems.extend(
             check(&options).map(|error| format!("the middlewares `{names}` are invalid: {error}")),
         );
-        let overriding = self.routers.iter().find(|other| other.overrides(router));
+        let overriding = self.overriding(router);
         problems.extend(overriding.map(|other| {
             format!(
                 "router `{}` has a higher priority, but the ingress prefers the longest path",
@@ -327,6 +388,10 @@ impl Routers {
             || options.forward_auth.is_some();
         let mut routes = Vec::new();
         for name in router.names.iter().flatten() {
+            let bytes = ROUTE + 3 * (size(&options) + name.size() + port.len());
+            if !(self.budget.take(bytes) && self.budget.work(CHECK_STEPS)) {
+                break;
+            }
             let mut route = options.clone();
             route.publish = format!("{}{}{port}", name.host, name.path);
             // As in Traefik, the protection of `/admin` extends to `/admin.php`.
@@ -353,7 +418,10 @@ impl Routers {
         route: &mut RouteRequest,
         notes: &mut Vec<String>,
     ) -> Result<String, String> {
-        let (mut services, named) = (objects(labels, "http.services"), router.get("service"));
+        let (mut services, named) = (
+            objects(labels, "http.services", &self.budget),
+            router.get("service"),
+        );
         let settings = match local_name(named) {
             Some("") if services.len() > 1 => {
                 return Err("it does not name one of the services".to_owned());

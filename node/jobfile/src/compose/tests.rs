@@ -23,7 +23,7 @@ fn read(
     variable: Environment<'_>,
 ) -> Result<(DesiredJobs, Warnings), Fault> {
     let scope = Scope::new(directory, BTreeMap::new());
-    let mut context = FileContext::new(Some(variable));
+    let mut context = FileContext::new(Some(variable), &Budget::default());
     let (desired, mut problems) = convert(&[("compose.yaml", text)], asked, &scope, &mut context);
     problems.warnings.dedup();
     match problems.errors.into_iter().next() {

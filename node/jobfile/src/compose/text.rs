@@ -31,6 +31,8 @@ impl<'a> Variables<'a> {
         }
         let mut filled = String::new();
         let mut rest = text;
+        // A default such as `$2a$14$xyz` is a password hash, not a string with variables.
+        let has_names = depth == 0 || !has_lone_dollar(text);
         while let Some((before, after)) = rest.split_once('$') {
             filled.push_str(before);
             if let Some(after) = after.strip_prefix('$') {
@@ -43,8 +45,7 @@ impl<'a> Variables<'a> {
                 rest = &after[end + 1..];
             } else {
                 let (name, after) = after.split_at(name_length(after));
-                // A default such as `$2a$14$xyz` is a password hash, not a string with variables.
-                let is_name = !name.is_empty() && (depth == 0 || !has_lone_dollar(text));
+                let is_name = !name.is_empty() && has_names;
                 match (self.value)(name).filter(|_| !name.is_empty()) {
                     Some(value) => filled.push_str(&value),
                     None if is_name => {

@@ -1,21 +1,22 @@
-//! A YAML tree that records the line of each value. Depth and size are bounded, and every alias expansion counts toward
-//! the limits, so a small file cannot become a large tree.
+//! A YAML tree that records the line of each value. Its depth is bounded, and every value and alias counts toward the
+//! budget, so a small file cannot become a large tree.
+
+mod indent;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap};
 
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
 
+use crate::budget::{Budget, VALUE};
+
 /// Maximum nesting depth.
 const MAX_DEPTH: usize = 64;
-/// Maximum number of values in a file, including alias expansions. A large file may have one for every four bytes.
-const MAX_NODES: usize = 20_000;
-/// Maximum total size of all strings, in bytes.
-pub(super) const MAX_BYTES: usize = 4 << 20;
-/// Maximum number of bytes reparsed to repair under-indented lines.
-const MAX_PARSED: usize = 64 << 20;
-/// Indentation added to an under-indented line; deeper than any block.
-const INDENT: usize = 256;
+/// Maximum length of a key, in bytes. YAML has this limit for most keys.
+const MAX_KEY: usize = 1024;
+/// Maximum number of characters in a file that can start a token. Inside brackets, the parser queues all tokens before
+/// it returns the first value, so the budget would come too late.
+const MAX_INDICATORS: usize = 500_000;
 
 /// A value and the line on which it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,6 +84,20 @@ impl Fault {
     }
 }
 
+impl Budget {
+    /// Fails at `line` if the budget is exceeded.
+    pub(crate) fn check_at(&self, line: usize) -> Result<(), Fault> {
+        self.check()
+            .map_err(|excess| Fault::new(line, excess.to_string()))
+    }
+
+    /// Accounts for memory, and fails at `line` if the budget is exceeded.
+    pub(crate) fn take_at(&self, line: usize, bytes: usize) -> Result<(), Fault> {
+        self.take(bytes);
+        self.check_at(line)
+    }
+}
+
 impl Merge {
     fn of(tag: Option<&Cow<'_, Tag>>) -> Self {
         match tag {
@@ -117,24 +132,18 @@ impl Node {
         }
     }
 
-    /// Returns the size of this node and its descendants.
-    fn size(&self) -> Size {
-        let mut size = Size {
-            values: 1,
-            bytes: 0,
-        };
-        match &self.value {
-            Value::Null => {}
-            Value::Scalar(text) => size.bytes = text.len(),
-            Value::List(list) => list.iter().for_each(|node| size.add(node.size())),
-            Value::Map(map) => {
-                for (key, node) in map {
-                    size.bytes += key.text.len();
-                    size.add(node.size());
-                }
+    /// Returns the memory of this node and its descendants, in bytes.
+    pub(super) fn size(&self) -> usize {
+        VALUE
+            + match &self.value {
+                Value::Null => 0,
+                Value::Scalar(text) => text.len(),
+                Value::List(list) => list.iter().map(Self::size).sum(),
+                Value::Map(map) => map
+                    .iter()
+                    .map(|(key, node)| VALUE + key.text.len() + node.size())
+                    .sum(),
             }
-        }
-        size
     }
 
     fn depth(&self) -> usize {
@@ -143,21 +152,6 @@ impl Node {
             Value::List(list) => list.iter().map(Self::depth).max().unwrap_or(0),
             Value::Map(map) => map.iter().map(|(_, n)| n.depth()).max().unwrap_or(0),
         }
-    }
-}
-
-/// The size of a tree.
-#[derive(Clone, Copy, Debug, Default)]
-struct Size {
-    values: usize,
-    /// Total length of all strings.
-    bytes: usize,
-}
-
-impl Size {
-    const fn add(&mut self, other: Self) {
-        self.values += other.values;
-        self.bytes += other.bytes;
     }
 }
 
@@ -173,8 +167,8 @@ struct Open {
 const MAX_DOCUMENTS: usize = 4096;
 
 /// Parses a file with exactly one document.
-pub(crate) fn read(text: &str) -> Result<Node, Fault> {
-    let mut documents = documents(text)?;
+pub(crate) fn read(text: &str, budget: &Budget) -> Result<Node, Fault> {
+    let mut documents = documents(text, budget)?;
     match documents.len() {
         0 => Err(Fault::new(1, "the file is empty")),
         1 => Ok(documents.remove(0)),
@@ -186,48 +180,59 @@ pub(crate) fn read(text: &str) -> Result<Node, Fault> {
 }
 
 /// Parses all documents of a file, omitting empty ones.
-pub(crate) fn documents(text: &str) -> Result<Vec<Node>, Fault> {
-    // Real files use arbitrary indentation inside brackets and quotes, but the parser rejects it. Indent each rejected
-    // line and parse again.
-    let mut indented = BTreeSet::new();
-    let mut current = Cow::Borrowed(text);
-    loop {
-        let error = match parse(&current) {
-            Ok(roots) => return Ok(roots),
-            Err(Problem::Fault(fault)) => return Err(fault),
-            Err(Problem::Scan(error)) => error,
-        };
-        let too_long = (indented.len() + 1).saturating_mul(text.len()) > MAX_PARSED;
-        match indented_too_little(&error, &indented) {
-            Some(line) if !too_long && line <= text.lines().count() => indented.insert(line),
-            _ => return Err(Fault::new(error.marker().line(), error.info())),
-        };
-        let lines = (1..).zip(text.split_inclusive('\n')).map(|(number, line)| {
-            let indent = if indented.contains(&number) {
-                INDENT
-            } else {
-                0
-            };
-            format!("{:indent$}{line}", "")
-        });
-        current = Cow::Owned(lines.collect());
-    }
+pub(crate) fn documents(text: &str, budget: &Budget) -> Result<Vec<Node>, Fault> {
+    first_documents(text, MAX_DOCUMENTS + 1, budget)
 }
 
-/// Returns the under-indented line inside brackets or quotes that caused `error`, unless it is already in `indented`.
-/// The parser has no typed error kinds, so this matches on its message.
-fn indented_too_little(error: &ScanError, indented: &BTreeSet<usize>) -> Option<usize> {
-    let line = error.marker().line();
-    match error.info() {
-        "invalid indentation" | "invalid indentation in flow construct" => {
-            (!indented.contains(&line)).then_some(line)
-        }
-        // The error points at the start of the string; the offending line is a later one.
-        "invalid indentation in quoted scalar" => {
-            (line + 1..).find(|line| !indented.contains(line))
-        }
-        _ => None,
+/// Parses the first `count` documents that are not empty.
+pub(crate) fn first_documents(
+    text: &str,
+    count: usize,
+    budget: &Budget,
+) -> Result<Vec<Node>, Fault> {
+    budget.admit(text);
+    budget.check_at(1)?;
+    if text.bytes().filter(is_indicator).count() > MAX_INDICATORS {
+        let text = format!(
+            "the file has more than {MAX_INDICATORS} punctuation marks; split it into several files"
+        );
+        return Err(Fault::new(1, text));
     }
+    let parsed = match parse(text, count, budget) {
+        // The parser has no typed error kinds.
+        Err(Problem::Scan(error)) if error.info().starts_with("invalid indentation") => {
+            let repaired = indent::repaired(text, budget);
+            budget.check_at(error.marker().line())?;
+            repaired.map_or(Err(Problem::Scan(error)), |text| {
+                parse(&text, count, budget)
+            })
+        }
+        parsed => parsed,
+    };
+    parsed.map_err(|problem| match problem {
+        Problem::Scan(error) => Fault::new(error.marker().line(), error.info()),
+        Problem::Fault(fault) => fault,
+    })
+}
+
+const fn is_indicator(byte: &u8) -> bool {
+    matches!(
+        byte,
+        b',' | b':'
+            | b'['
+            | b']'
+            | b'{'
+            | b'}'
+            | b'?'
+            | b'&'
+            | b'*'
+            | b'!'
+            | b'#'
+            | b'"'
+            | b'\''
+            | b'-'
+            | b'%'
+    )
 }
 
 enum Problem {
@@ -235,30 +240,34 @@ enum Problem {
     Fault(Fault),
 }
 
-fn parse(text: &str) -> Result<Vec<Node>, Problem> {
+fn parse(text: &str, count: usize, budget: &Budget) -> Result<Vec<Node>, Problem> {
     let mut reader = Reader {
-        max_nodes: MAX_NODES.max(text.len() / 4),
-        ..Reader::default()
+        open: Vec::new(),
+        anchors: BTreeMap::new(),
+        budget,
+        documents: 0,
+        roots: Vec::new(),
     };
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(Problem::Scan)?;
         let line = span.start.line();
         reader.event(event, line).map_err(Problem::Fault)?;
+        if reader.roots.len() == count {
+            break;
+        }
     }
-    reader.roots.retain(|root| root.value != Value::Null);
     Ok(reader.roots)
 }
 
-#[derive(Default)]
-struct Reader {
+struct Reader<'a> {
     open: Vec<Open>,
     anchors: BTreeMap<usize, Node>,
-    size: Size,
-    max_nodes: usize,
+    budget: &'a Budget,
+    documents: usize,
     roots: Vec<Node>,
 }
 
-impl Reader {
+impl Reader<'_> {
     fn event(&mut self, event: Event<'_>, line: usize) -> Result<(), Fault> {
         let begin = |value, anchor, tag: &Option<Cow<'_, Tag>>| Open {
             anchor,
@@ -275,11 +284,13 @@ impl Reader {
             }
             Event::MappingStart(anchor, tag) => self.enter(begin(Value::Map(vec![]), anchor, &tag)),
             Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
-                Some(open) => self.done(open.node, open.anchor),
+                Some(open) => self.done(closed(open.node)?, open.anchor),
                 None => Err(Fault::new(line, "unexpected end of a list or map")),
             },
             Event::Scalar(text, style, anchor, tag) => {
-                let merge = Merge::of(tag.as_ref());
+                self.budget.take_at(line, VALUE + text.len())?;
+                // The parser's strings have spare capacity.
+                let (merge, text) = (Merge::of(tag.as_ref()), Cow::Borrowed(&*text));
                 let is_plain =
                     style == ScalarStyle::Plain && (tag.is_none() || merge != Merge::Join);
                 let value = if is_plain && !self.wants_key() {
@@ -290,23 +301,24 @@ impl Reader {
                 self.done(Node { line, value, merge }, anchor)
             }
             Event::Alias(anchor) => {
-                let node = self.anchors.get(&anchor).cloned();
-                let mut node =
+                let node = self.anchors.get(&anchor);
+                let node =
                     node.ok_or_else(|| Fault::new(line, "the alias is recursive or undefined"))?;
                 if self.open.len() + node.depth() > MAX_DEPTH {
                     return Err(too_deep(line));
                 }
-                self.size.add(node.size());
-                self.check_size(line)?;
+                self.budget.take_at(line, node.size())?;
+                let mut node = node.clone();
                 node.line = line;
                 self.done(node, 0)
             }
-            Event::DocumentStart(_) if self.roots.len() >= MAX_DOCUMENTS => {
+            Event::DocumentStart(_) if self.documents >= MAX_DOCUMENTS => {
                 let text = format!("the file has more than {MAX_DOCUMENTS} documents");
                 Err(Fault::new(line, text))
             }
             Event::DocumentEnd => {
                 self.anchors.clear();
+                self.documents += 1;
                 Ok(())
             }
             _ => Ok(()),
@@ -323,40 +335,21 @@ impl Reader {
         if self.open.len() >= MAX_DEPTH {
             return Err(too_deep(open.node.line));
         }
+        self.budget.take_at(open.node.line, VALUE)?;
         self.open.push(open);
         Ok(())
-    }
-
-    fn check_size(&self, line: usize) -> Result<(), Fault> {
-        let too_much = if self.size.values > self.max_nodes {
-            format!("the file has more than {} values", self.max_nodes)
-        } else if self.size.bytes > MAX_BYTES {
-            format!("the file's strings are longer than {} MiB", MAX_BYTES >> 20)
-        } else {
-            return Ok(());
-        };
-        Err(Fault::new(
-            line,
-            format!("{too_much} after expanding aliases"),
-        ))
     }
 
     /// Adds a complete value to its parent.
     fn done(&mut self, node: Node, anchor: usize) -> Result<(), Fault> {
         let line = node.line;
-        self.size.values += 1;
-        if let Value::Scalar(text) = &node.value {
-            self.size.bytes += text.len();
-        }
-        self.check_size(line)?;
         if anchor > 0 {
-            // The anchor's copy counts toward the limits too.
-            self.size.add(node.size());
-            self.check_size(line)?;
+            self.budget.take_at(line, VALUE + node.size())?;
             self.anchors.insert(anchor, node.clone());
         }
         let Some(open) = self.open.last_mut() else {
-            self.roots.push(node);
+            self.roots
+                .extend((node.value != Value::Null).then_some(node));
             return Ok(());
         };
         match (&mut open.node.value, open.key.take()) {
@@ -365,24 +358,56 @@ impl Reader {
                 let Value::Scalar(text) = node.value else {
                     return Err(Fault::new(line, "a key must be a string"));
                 };
+                if text.len() > MAX_KEY {
+                    return Err(Fault::new(
+                        line,
+                        format!("the key is too long (maximum {MAX_KEY} bytes)"),
+                    ));
+                }
                 open.key = Some(Key { line, text });
             }
             (Value::Map(map), Some(key)) if key.text == "<<" => merge(map, node)?,
-            (Value::Map(map), Some(key)) => {
-                // An explicit key overrides one merged by `<<`.
-                match map.iter_mut().find(|(known, _)| known.text == key.text) {
-                    Some((known, _)) if known.line != 0 => {
-                        let text = format!("duplicate key `{}`", key.text);
-                        return Err(Fault::new(key.line, text));
-                    }
-                    Some(entry) => *entry = (key, node),
-                    None => map.push((key, node)),
-                }
-            }
+            (Value::Map(map), Some(key)) => map.push((key, node)),
             (Value::Null | Value::Scalar(_), _) => {}
         }
         Ok(())
     }
+}
+
+/// Completes a list or a map. Of the entries with one key, an explicit one overrides those merged by `<<`, and the first
+/// merged one overrides the later ones.
+fn closed(mut node: Node) -> Result<Node, Fault> {
+    match &mut node.value {
+        Value::List(list) => list.shrink_to_fit(),
+        Value::Map(map) => {
+            let mut known = HashMap::with_capacity(map.len());
+            let keys = map.iter().map(|(key, _)| key.text.as_str()).enumerate();
+            let firsts: Vec<usize> = keys
+                .map(|(at, key)| *known.entry(key).or_insert(at))
+                .collect();
+            for (at, &first) in firsts.iter().enumerate() {
+                let key = &map[at].0;
+                if at == first || key.line == 0 {
+                    continue;
+                }
+                if map[first].0.line != 0 {
+                    return Err(Fault::new(
+                        key.line,
+                        format!("duplicate key `{}`", key.text),
+                    ));
+                }
+                map.swap(first, at);
+            }
+            let mut is_first = firsts
+                .into_iter()
+                .enumerate()
+                .map(|(at, first)| at == first);
+            map.retain(|_| is_first.next().unwrap_or_default());
+            map.shrink_to_fit();
+        }
+        Value::Null | Value::Scalar(_) => {}
+    }
+    Ok(node)
 }
 
 /// Interprets an unquoted scalar.
@@ -395,7 +420,7 @@ fn plain(text: Cow<'_, str>) -> Value {
     }
 }
 
-/// Adds the entries of `<<` that are not yet present. Merged keys have line 0 until they are overridden.
+/// Adds the entries of `<<`. Their keys have line 0.
 fn merge(map: &mut Vec<(Key, Node)>, node: Node) -> Result<(), Fault> {
     let line = node.line;
     let parts = match node.value {
@@ -406,11 +431,10 @@ fn merge(map: &mut Vec<(Key, Node)>, node: Node) -> Result<(), Fault> {
         let Value::Map(more) = part.value else {
             return Err(Fault::new(line, "`<<` takes a map, or a list of maps"));
         };
-        for (key, node) in more {
-            if map.iter().all(|(known, _)| known.text != key.text) {
-                map.push((Key { line: 0, ..key }, node));
-            }
-        }
+        map.extend(
+            more.into_iter()
+                .map(|(key, node)| (Key { line: 0, ..key }, node)),
+        );
     }
     Ok(())
 }
@@ -428,6 +452,39 @@ mod tests {
     use std::fmt::Write as _;
 
     use super::*;
+
+    fn read(text: &str) -> Result<Node, Fault> {
+        super::read(text, &Budget::default())
+    }
+
+    fn documents(text: &str) -> Result<Vec<Node>, Fault> {
+        super::documents(text, &Budget::default())
+    }
+
+    #[test]
+    fn brackets_and_quotes_in_plain_text_are_not_repaired() {
+        let texts = r#"
+a: it's [one
+  "two
+b: |
+  x: [ "
+  y
+
+c:
+- >-
+  - {'
+- k: v # it's [
+  "l [": 'a''b \' # "
+  &x m[: !!str "c\"["
+  ? n
+  : [it's, "]", {"a":"}"}, b#c, d:e] # [
+"#;
+        let strict = read(&format!("{texts}z: &z [1, 2] #\n")).unwrap();
+        let loose = format!("{texts}z: &z [1, # ]\n2\n]\n");
+        let repaired = indent::repaired(&loose, &Budget::default()).unwrap();
+        assert_eq!(repaired, format!("{texts}z: &z [1, # ]\n  2\n  ]\n"));
+        assert_eq!(read(&loose).unwrap().get("b"), strict.get("b"));
+    }
 
     #[test]
     fn lines_are_recorded_and_explicit_keys_override_merges() {
@@ -528,9 +585,9 @@ mod tests {
             "*a,".repeat(9_000)
         );
         for (text, part) in [
-            (bomb.as_str(), "more than"),
+            (bomb.as_str(), "too large"),
             (&deep, ""),
-            (&long, "longer than"),
+            (&long, "too large"),
             ("a: &a [*a]\n", ""),
             ("a: 1\nb: 2\na: 3\n", "duplicate key `a`"),
             ("a: [\n", ""),

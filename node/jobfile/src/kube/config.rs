@@ -1,6 +1,7 @@
 //! ConfigMaps, Secrets and the fields of a pod, as environment variables and as files.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use data_encoding::BASE64;
 use starling_api::{InlineFile, Quantity};
@@ -9,6 +10,7 @@ use starling_spec::job::MAX_SPEC_BYTES;
 use super::field::Field;
 use super::objects::{Object, descriptive};
 use super::pod::Template;
+use crate::budget::{FILE, VALUE};
 use crate::desired_jobs::SecretPlace;
 
 /// The entries of a ConfigMap or Secret.
@@ -48,21 +50,13 @@ pub(super) fn data(object: &Object<'_>) -> Data {
 
 impl<'a> Template<'a> {
     /// Returns the data of the object that `reference` names in its key `name`, or nothing if it is missing.
-    fn data(&self, kind: &str, reference: Field<'a>, name: &'a str) -> Option<Data> {
+    fn data(&self, kind: &str, reference: Field<'a>, name: &'a str) -> Option<Rc<Data>> {
         let (name, namespace) = (reference.get(name), self.object.namespace);
         let object = match reference.get("optional").is_true() {
             true => self.objects.find(kind, namespace, name.string()),
             false => self.objects.require(kind, namespace, name),
         };
-        if !self.objects.charge(reference, 0) {
-            return None;
-        }
-        let data = data(&object?);
-        let size = data
-            .iter()
-            .map(|(key, value)| key.len() + value.len())
-            .sum();
-        self.objects.charge(reference, size).then_some(data)
+        Some(self.objects.data(&object?))
     }
 
     /// Returns a container's variables. `env` overrides `envFrom`.
@@ -75,10 +69,14 @@ impl<'a> Template<'a> {
                 let data = reference
                     .exists()
                     .then(|| self.data(kind, reference, "name"));
-                for (name, value) in data.flatten().unwrap_or_default() {
-                    let value = utf8(reference, &name, value);
+                for (name, value) in data.flatten().iter().flat_map(|data| data.iter()) {
+                    // The name is also that of a secret and of its place.
+                    if !reference.take(8 * VALUE + 3 * (prefix.len() + name.len())) {
+                        break;
+                    }
+                    let value = utf8(reference, name, value);
                     env.insert(format!("{prefix}{name}"), value);
-                    let secret = (kind == "Secret").then(|| secret_name(reference, &name));
+                    let secret = (kind == "Secret").then(|| secret_name(reference, name));
                     secrets.insert(format!("{prefix}{name}"), secret);
                 }
             }
@@ -91,10 +89,12 @@ impl<'a> Template<'a> {
             let name = variable.get("name").required().string();
             let source = variable.get("valueFrom");
             let value = match source.is_empty() {
-                true => Some(expand(variable.get("value").string(), &env)),
+                true => Some(variable.expand(variable.get("value").string(), &env)),
                 false => self.value(source, container),
             };
-            let Some(value) = value else { continue };
+            let Some(value) = value.filter(|_| variable.take(4 * VALUE + 2 * name.len())) else {
+                continue;
+            };
             let reference = source.get("secretKeyRef");
             let secret = match source.is_empty() {
                 true => uses_secret(variable.get("value").string(), &secrets)
@@ -133,7 +133,7 @@ impl<'a> Template<'a> {
                 let key = reference.get("key").required().string();
                 let data = self.data(kind, reference, "name")?;
                 let value = entry(&data, kind, reference, reference.get("key"))?;
-                return Some(utf8(reference, key, value.to_vec()));
+                return Some(utf8(reference, key, value));
             }
         }
         if source.get("resourceFieldRef").exists() {
@@ -144,16 +144,18 @@ impl<'a> Template<'a> {
 
     fn field(&self, field: Field<'a>) -> Option<String> {
         let path = field.text()?;
-        let annotations = descriptive(self.metadata.get("annotations"));
-        let annotations = annotations
-            .map(|it| (it.key.to_owned(), it.string().to_owned()))
-            .collect();
-        for (prefix, pairs) in [
-            ("metadata.labels", self.labels.clone()),
-            ("metadata.annotations", annotations),
-        ] {
+        for prefix in ["metadata.labels", "metadata.annotations"] {
             let Some(rest) = path.strip_prefix(prefix) else {
                 continue;
+            };
+            let pairs = match prefix {
+                "metadata.labels" => field
+                    .budget()
+                    .take_copy(&self.labels)
+                    .then(|| self.labels.clone())?,
+                _ => descriptive(self.metadata.get("annotations"))
+                    .map(|it| (it.key.to_owned(), it.string().to_owned()))
+                    .collect(),
             };
             return Some(match rest.trim_matches(['[', ']', '\'', '"']) {
                 "" => pairs
@@ -222,6 +224,9 @@ impl<'a> Template<'a> {
         let default_mode = mode(source.get("defaultMode")).unwrap_or(default_mode);
         let mut files = Files::new();
         let mut add = |path: &str, bytes: &[u8], mode: Option<u32>, key: &str| {
+            if !source.take(FILE + path.len() + key.len() + bytes.len()) {
+                return;
+            }
             let mut file = InlineFile::default();
             match std::str::from_utf8(bytes) {
                 Ok(text) => file.text = Some(text.to_owned()),
@@ -260,7 +265,11 @@ impl<'a> Template<'a> {
                         add(path, bytes, mode, key.string());
                     }
                 }
-                for (key, bytes) in data.iter().flatten().filter(|_| items.is_empty()) {
+                let all = data
+                    .iter()
+                    .filter(|_| items.is_empty())
+                    .flat_map(|data| data.iter());
+                for (key, bytes) in all.take_while(|_| source.take(0)) {
                     add(key, bytes, None, key);
                 }
             }
@@ -317,8 +326,9 @@ fn entry<'d>(data: &'d Data, kind: &str, reference: Field<'_>, key: Field<'_>) -
     value.map(Vec::as_slice)
 }
 
-fn utf8(at: Field<'_>, key: &str, bytes: Vec<u8>) -> String {
-    String::from_utf8(bytes).unwrap_or_else(|_| {
+fn utf8(at: Field<'_>, key: &str, bytes: &[u8]) -> String {
+    let bytes = if at.take(bytes.len()) { bytes } else { &[] };
+    String::from_utf8(bytes.to_vec()).unwrap_or_else(|_| {
         at.error(format!(
             "`{key}` is binary and cannot be a variable; mount it as a file"
         ));
@@ -341,8 +351,18 @@ fn mode(field: Field<'_>) -> Option<u32> {
     })
 }
 
+impl Field<'_> {
+    /// Like [`expand`], but within the budget.
+    pub(super) fn expand(self, text: &str, env: &BTreeMap<String, String>) -> String {
+        let mut filled = expand(if self.take(0) { text } else { "" }, env);
+        filled.shrink_to_fit();
+        self.take(filled.len());
+        filled
+    }
+}
+
 /// Substitutes `$(NAME)`. Unknown references are left unchanged, and `$$` is a dollar sign.
-pub(super) fn expand(text: &str, env: &BTreeMap<String, String>) -> String {
+fn expand(text: &str, env: &BTreeMap<String, String>) -> String {
     let mut filled = String::new();
     let mut rest = text;
     // A longer result is refused with its job, so variables that refer to each other cannot grow without bound.
@@ -353,14 +373,16 @@ pub(super) fn expand(text: &str, env: &BTreeMap<String, String>) -> String {
         filled.push_str(before);
         let inside = after
             .strip_prefix('(')
-            .and_then(|after| after.split_once(')'));
+            .map(|after| after.split_at(after.find([')', '$']).unwrap_or_default()))
+            .and_then(|(name, after)| Some((name, after.strip_prefix(')')?)));
         rest = if let Some(after) = after.strip_prefix('$') {
             filled.push('$');
             after
         } else if let Some((value, after)) =
             inside.and_then(|(name, after)| Some((env.get(name)?, after)))
         {
-            filled.extend(value.chars().take(MAX_SPEC_BYTES + 1));
+            filled
+                .push_str(&value[..value.ceil_char_boundary(value.len().min(MAX_SPEC_BYTES + 1))]);
             after
         } else {
             filled.push('$');

@@ -2,11 +2,11 @@
 
 use starling_api::{JobRequest, PullPolicy, Quantity};
 
-use super::config::expand;
 use super::field::Field;
 use super::pod::Template;
 use super::probes;
 use super::volumes::Volumes;
+use crate::budget::JOB;
 
 /// Returns a job with the keys of a container.
 pub(super) fn container<'a>(
@@ -14,6 +14,7 @@ pub(super) fn container<'a>(
     container: Field<'a>,
     volumes: &Volumes<'a>,
 ) -> JobRequest {
+    container.take(JOB / 2);
     let mut job = JobRequest::new([""; 0]);
     let image = container.get("image").required().string();
     job.image = Some(image.to_owned());
@@ -29,7 +30,10 @@ pub(super) fn container<'a>(
     job.env = pod.variables(container);
     let words = |key| -> Vec<String> {
         let words = container.get(key).texts();
-        words.iter().map(|word| expand(word, &job.env)).collect()
+        words
+            .iter()
+            .map(|word| container.expand(word, &job.env))
+            .collect()
     };
     let (command, args) = (words("command"), words("args"));
     (job.entrypoint, job.command) = ((!command.is_empty()).then_some(command), args);

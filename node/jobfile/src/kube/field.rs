@@ -2,14 +2,20 @@
 //!
 //! An accessor that finds a wrong value reports it and returns nothing, so one run finds all problems. A value that no
 //! accessor has read is found afterwards by [`Field::audit`], so a key cannot be dropped by omission.
+//!
+//! Each access counts toward the budget. Beyond it, all strings, lists and maps are empty, so every loop ends.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::str::FromStr;
 
 use super::harmless;
-use crate::compose::yaml::{Node, Value};
+use crate::budget::{Budget, ITEMS_PER_STEP, VALUE};
+use crate::compose::yaml::{Key, Node, Value};
+
+/// The steps that a search for a harmless key takes.
+const HARMLESS_STEPS: usize = 40;
 
 /// A message, ordered by the index of its file and its line.
 pub(super) type Message = (usize, usize, String);
@@ -21,6 +27,9 @@ pub(super) struct Report {
     usage: RefCell<BTreeMap<*const Node, Usage>>,
     pub(super) errors: RefCell<BTreeSet<Message>>,
     pub(super) warnings: RefCell<BTreeSet<Message>>,
+    pub(super) budget: Budget,
+    /// The file and the line at which the budget was found to be exceeded.
+    pub(super) excess_place: OnceCell<(usize, usize)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +70,24 @@ impl<'a> Field<'a> {
     pub(super) const fn of_object(mut self, kind: &'a str, name: &'a str) -> Self {
         self.object = (kind, name);
         self
+    }
+
+    /// Accounts for one access, and for the memory of its result. Returns whether the budget holds.
+    pub(super) fn take(self, bytes: usize) -> bool {
+        let Report {
+            budget,
+            excess_place,
+            ..
+        } = self.report;
+        let holds = budget.take(bytes) && budget.work(1);
+        if !holds {
+            excess_place.get_or_init(|| (self.file, self.line));
+        }
+        holds
+    }
+
+    pub(super) const fn budget(self) -> &'a Budget {
+        &self.report.budget
     }
 
     fn value(self) -> &'a Value {
@@ -116,20 +143,30 @@ impl<'a> Field<'a> {
         self
     }
 
-    /// Returns the entries of a map.
-    pub(super) fn entries(self) -> impl Iterator<Item = Self> {
+    fn open_map(self) -> &'a [(Key, Node)] {
         let entries = match self.value() {
+            _ if !self.take(0) => return &[],
             Value::Map(map) => map.as_slice(),
             _ => self.mismatch("a map"),
         };
         self.mark(Usage::Opened);
-        entries.iter().map(move |(key, node)| Self {
+        entries
+    }
+
+    fn entry(self, (key, node): &'a (Key, Node)) -> Self {
+        Self {
             node: Some(node),
             key: &key.text,
             // A key that was merged by `<<` has no line.
             line: if key.line == 0 { node.line } else { key.line },
             ..self
-        })
+        }
+    }
+
+    /// Returns the entries of a map.
+    pub(super) fn entries(self) -> impl Iterator<Item = Self> {
+        let entries = self.open_map().iter().map(move |entry| self.entry(entry));
+        entries.take_while(|entry| entry.take(VALUE + entry.key.len()))
     }
 
     /// Returns the items of a list.
@@ -139,11 +176,12 @@ impl<'a> Field<'a> {
             _ => self.mismatch("a list"),
         };
         self.mark(Usage::Opened);
-        items.iter().map(move |node| Self {
+        let items = items.iter().map(move |node| Self {
             node: Some(node),
             line: node.line,
             ..self
-        })
+        });
+        items.take_while(|item| item.take(VALUE))
     }
 
     fn mismatch<T>(self, expected: &str) -> &'a [T] {
@@ -157,7 +195,10 @@ impl<'a> Field<'a> {
 
     /// Returns the entry of a map with this key.
     pub(super) fn get(self, key: &'a str) -> Self {
-        let found = self.entries().find(|entry| entry.key == key);
+        let entries = self.open_map();
+        self.budget().work(entries.len() / ITEMS_PER_STEP);
+        let found = entries.iter().find(|(known, _)| known.text == key);
+        let found = found.map(|entry| self.entry(entry));
         found.unwrap_or_else(|| Self {
             key,
             ..self.absent()
@@ -171,9 +212,18 @@ impl<'a> Field<'a> {
 
     /// Returns a string, which may be empty.
     pub(super) fn string(self) -> &'a str {
+        if !self.take(0) {
+            return "";
+        }
         self.accept();
         if let Value::Scalar(text) = self.value() {
-            return text;
+            // Annotations are split at commas.
+            let commas = text.bytes().filter(|byte| *byte == b',').count();
+            return if self.take(text.len() + commas * VALUE / 2) {
+                text
+            } else {
+                ""
+            };
         }
         self.mismatch::<()>("a string");
         ""
@@ -261,13 +311,18 @@ impl<'a> Field<'a> {
         self.mark(Usage::Complete);
     }
 
-    fn message(self, text: impl Display) -> Message {
+    fn report(self, messages: &RefCell<BTreeSet<Message>>, text: impl Display) {
+        if !self.take(0) {
+            return;
+        }
         let text = match self.object {
             ("", _) => text.to_string(),
             (kind, "") => format!("{kind}: {text}"),
             (kind, name) => format!("{kind} {name}: {text}"),
         };
-        (self.file, self.line, text)
+        if self.take(2 * (VALUE + text.len())) {
+            messages.borrow_mut().insert((self.file, self.line, text));
+        }
     }
 
     /// Reports an error that covers the whole value.
@@ -283,11 +338,11 @@ impl<'a> Field<'a> {
 
     /// Reports an error at this line. The keys below the value are still checked.
     pub(super) fn error(self, text: impl Display) {
-        self.report.errors.borrow_mut().insert(self.message(text));
+        self.report(&self.report.errors, text);
     }
 
     pub(super) fn warn(self, text: impl Display) {
-        self.report.warnings.borrow_mut().insert(self.message(text));
+        self.report(&self.report.warnings, text);
     }
 
     /// Refuses every key below this value that was not read and is not harmless. `path` starts with the object's kind.
@@ -297,7 +352,10 @@ impl<'a> Field<'a> {
             return;
         }
         let shown = path.split_once('.').map_or(path, |(_, rest)| rest);
-        match (usage, harmless::key(path), self.value()) {
+        // The search passes over all harmless keys.
+        let reason =
+            (usage.is_none() && self.budget().work(HARMLESS_STEPS)).then(|| harmless::key(path));
+        match (usage, reason.flatten(), self.value()) {
             (None, Some(""), _) => {}
             (None, Some(reason), _) => self.warn(format!("`{}` has no effect: {reason}", self.key)),
             (Some(_), _, Value::List(_)) => self.items().for_each(|item| item.audit(path)),

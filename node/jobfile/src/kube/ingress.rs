@@ -2,17 +2,19 @@
 //!
 //! A setting that is not supported is an error, so a route is never published without its access control.
 
+use std::collections::BTreeSet;
+
 use starling_api::{
     BasicAuthRequest, ForwardAuthRequest, PathMatch, RestartPolicy, RouteProtocol, RouteRequest,
 };
 
-use super::config::data;
 use super::field::Field;
 use super::harmless::{NGINX_TUNING, ROUTE_ANNOTATIONS, has_prefix};
 use super::objects::{Object, Objects, is_in};
 use super::pod::Pod;
 use super::services::{Backend, backend, qualify};
 use super::traefik;
+use crate::budget::{VALUE, size};
 use crate::desired_jobs::DesiredJobs;
 
 /// The classes of ingress controllers with their default settings. Another class may stand for a private network.
@@ -32,15 +34,18 @@ pub(super) fn apply<'a>(objects: &Objects<'a>, ingress: &Object<'a>, pods: &mut 
         .boolean()
         == Some(false);
     let class = class(ingress, &options);
-    let mut secure_hosts = Vec::new();
+    let mut secure_hosts = BTreeSet::new();
     for tls in spec.get("tls").items() {
         secure_hosts.extend(tls.get("hosts").texts());
     }
     let mut add = |host: &str, path: &str, path_match, target: Field<'a>| {
+        if !(target.budget().take_copy(&options) && target.take(host.len() + class.len())) {
+            return;
+        }
         let mut route = options.clone();
         route.path_match = path_match;
-        route.https_only |= redirects.unwrap_or_else(|| class.contains("nginx"))
-            && secure_hosts.iter().any(|it| it == host);
+        route.https_only |=
+            redirects.unwrap_or_else(|| class.contains("nginx")) && secure_hosts.contains(host);
         // `serviceName` and `servicePort` are the keys before networking.k8s.io/v1.
         let service = target.get("service");
         let name = service.get("name").or(target.get("serviceName"));
@@ -50,7 +55,14 @@ pub(super) fn apply<'a>(objects: &Objects<'a>, ingress: &Object<'a>, pods: &mut 
             .or(service.get("port").get("name"))
             .or(target.get("servicePort"));
         if let Some(backend) = backend(objects, pods, ingress.namespace, name, port) {
-            publish(pods, &backend, &format!("{host}{path}"), route, target);
+            publish(
+                objects,
+                pods,
+                &backend,
+                &format!("{host}{path}"),
+                route,
+                target,
+            );
         }
     };
     for rule in spec.get("rules").items() {
@@ -118,10 +130,10 @@ pub(super) fn certificates(objects: &Objects<'_>, object: &Object<'_>, desired: 
     for field in entries.into_iter().map(|tls| tls.get("secretName")) {
         let Some(name) = field.text() else { continue };
         let secret = objects.find("Secret", object.namespace, name);
-        let mut data = secret.as_ref().map(data).unwrap_or_default();
-        match ["tls.key", "tls.crt"].map(|key| data.remove(key)) {
+        let data = secret.map(|it| objects.data(&it)).unwrap_or_default();
+        match ["tls.key", "tls.crt"].map(|key| data.get(key).map(Vec::as_slice)) {
             [Some(key), Some(chain)] => {
-                if objects.charge(field, key.len() + chain.len()) {
+                if field.take(key.len() + chain.len() + object.project.len()) {
                     let id = (object.project.to_owned(), name.to_owned());
                     desired.certificates.insert(id, [key, chain].join(&b'\n'));
                 }
@@ -136,12 +148,16 @@ pub(super) fn certificates(objects: &Objects<'_>, object: &Object<'_>, desired: 
 
 /// Adds the route `name`, which is a host and a path, to the pods of a backend.
 pub(super) fn publish(
+    objects: &Objects<'_>,
     pods: &mut [Pod<'_>],
     backend: &Backend<'_>,
     name: &str,
     mut route: RouteRequest,
     at: Field<'_>,
 ) {
+    if !at.budget().take_copy(&(name, &route)) {
+        return;
+    }
     route.protocol = route
         .protocol
         .or_else(|| service_protocol(&backend.service, backend.port));
@@ -158,12 +174,20 @@ pub(super) fn publish(
             .rsplit_once('=')
             .is_some_and(|(other, _)| other.eq_ignore_ascii_case(name))
     };
-    for Pod { job, .. } in pods.iter() {
-        let plain = job.publish.iter().map(RouteRequest::new);
-        for mut other in plain
-            .chain(job.routes.iter().cloned())
-            .filter(|it| is_same_name(&it.publish))
-        {
+    let mut index = objects.pods.borrow_mut();
+    let namesakes = index.routes.entry(name.to_ascii_lowercase()).or_default();
+    for job in namesakes.iter().map(|at| &pods[*at].job) {
+        if !at.budget().work(1 + job.publish.len() + job.routes.len()) {
+            return;
+        }
+        let plain = job
+            .publish
+            .iter()
+            .filter(|it| is_same_name(it))
+            .map(RouteRequest::new);
+        let routes = job.routes.iter().filter(|it| is_same_name(&it.publish));
+        for mut other in plain.chain(routes.cloned()) {
+            at.budget().work(size(&other) / VALUE);
             if (other.path_match == Some(PathMatch::Exact))
                 != (route.path_match == Some(PathMatch::Exact))
             {
@@ -182,6 +206,12 @@ pub(super) fn publish(
     for (index, port) in &backend.targets {
         let job = &mut pods[*index].job;
         route.publish = format!("{name}={port}");
+        if !(at.budget().search(job.publish.len() + job.routes.len())
+            && at.take(2 * size_of_val(&route) + size(&route)))
+        {
+            return;
+        }
+        namesakes.insert(*index);
         job.routes
             .retain(|other| other.publish != route.publish || other.path_match != route.path_match);
         let is_plain = route == RouteRequest::new(&route.publish) && !name.starts_with('*');
@@ -317,9 +347,14 @@ pub(super) fn secret_texts(
     let secret = objects
         .find("Secret", namespace, name)
         .or_else(|| at.refused(super::objects::missing("Secret", name)));
-    let entries = secret.iter().flat_map(data);
-    entries
-        .map(|(key, bytes)| (key, String::from_utf8_lossy(&bytes).into_owned()))
+    let data = secret.map(|it| objects.data(&it)).unwrap_or_default();
+    // The texts are split into lines, joined, and split at commas.
+    let parts = |bytes: &[u8]| 1 + bytes.iter().filter(|byte| b",\n".contains(byte)).count();
+    data.iter()
+        .take_while(|(key, bytes)| {
+            at.take(0) && at.take(2 * (VALUE * parts(bytes) + key.len() + 2 * bytes.len()))
+        })
+        .map(|(key, bytes)| (key.clone(), String::from_utf8_lossy(bytes).into_owned()))
         .collect()
 }
 

@@ -12,6 +12,7 @@ mod config;
 mod container;
 mod field;
 mod harmless;
+mod index;
 mod ingress;
 mod objects;
 mod pod;
@@ -31,16 +32,20 @@ use starling_api::JobRequest;
 use starling_request::spec_from_request;
 
 use crate::JobFileError;
+use crate::budget::Budget;
 use crate::compose::yaml::{self, Value};
 use crate::compose::{Asked, gathered};
 use crate::desired_jobs::{DesiredJob, DesiredJobs};
+use crate::validation::{MAX_ERRORS, checkable};
 use field::{Field, Message, Report};
+use index::PodIndex;
 use objects::{Objects, WORKLOADS};
 use pod::Pod;
+pub use services::NETWORK;
 
 /// Whether a file's first document is a Kubernetes manifest. A file with a syntax error is judged by its lines.
 pub fn is_manifest(text: &str) -> bool {
-    let Ok(documents) = yaml::documents(text) else {
+    let Ok(documents) = yaml::first_documents(text, 1, &Budget::default()) else {
         return ["apiVersion:", "kind:"]
             .iter()
             .all(|key| text.lines().any(|line| line.starts_with(key)));
@@ -58,8 +63,11 @@ pub fn parse_files(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJo
     let report = Report::default();
     let mut roots = Vec::new();
     for (file, (_, text)) in files.iter().enumerate() {
-        match yaml::documents(text) {
+        match yaml::documents(text, &report.budget) {
             Ok(documents) => roots.extend(documents.into_iter().map(|root| (file, root))),
+            Err(fault) if !report.budget.holds() => {
+                report.excess_place.get_or_init(|| (file, fault.line));
+            }
             Err(fault) => drop(
                 report
                     .errors
@@ -72,11 +80,16 @@ pub fn parse_files(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJo
         .iter()
         .map(|(file, root)| Field::root(root, *file, &report))
         .collect();
-    let mut desired = read(&Objects::new(&documents, asked), asked);
+    let mut desired = read(&Objects::new(&documents, asked, &report.budget), asked);
     let place = |(file, line, _): &Message| {
         format!("{}:{line}", files.get(*file).map_or("", |(name, _)| name))
     };
     let mut errors = report.errors.take();
+    if let Err(excess) = report.budget.check() {
+        // Any other error could be a consequence.
+        let (file, line) = *report.excess_place.get_or_init(|| (0, 1));
+        errors = BTreeSet::from([(file, line, excess.to_string())]);
+    }
     if errors.is_empty()
         && desired.jobs.is_empty()
         && desired.off.is_empty()
@@ -91,7 +104,7 @@ pub fn parse_files(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJo
             problem: error.2,
         };
         return Err(JobFileError::Several(
-            errors.into_iter().map(invalid).collect(),
+            errors.into_iter().take(MAX_ERRORS).map(invalid).collect(),
         ));
     }
     let warnings = report.warnings.take();
@@ -99,6 +112,7 @@ pub fn parse_files(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJo
         .iter()
         .map(|warning| format!("{}: {}", place(warning), warning.2))
         .collect();
+    desired.size = report.budget.size();
     Ok(desired)
 }
 
@@ -106,9 +120,11 @@ fn read<'a>(objects: &'a Objects<'a>, asked: Asked<'_>) -> DesiredJobs {
     let mut desired = DesiredJobs::default();
     let mut pods: Vec<_> = objects
         .of(WORKLOADS)
+        .take_while(|object| object.root.take(0))
         .flat_map(|object| workloads::pods(objects, *object))
         .collect();
     workloads::order_hooks(&mut pods);
+    objects.pods.replace(PodIndex::new(&pods));
     for index in 0..pods.len() {
         pods[index].job.priority = policies::priority(&pods[index].template);
         scheduling::apply(&mut pods, index);
@@ -119,14 +135,14 @@ fn read<'a>(objects: &'a Objects<'a>, asked: Asked<'_>) -> DesiredJobs {
             "Ingress" => ingress::apply(objects, object, &mut pods),
             "IngressRoute" => traefik::apply(objects, object, &mut pods),
 
-            "ConfigMap" | "Secret" => drop(config::data(object)),
+            "ConfigMap" | "Secret" => drop(objects.data(object)),
             "PersistentVolumeClaim" => volumes::read_claim(object.root),
             "PersistentVolume" => drop(volumes::persistent_volume(object.spec())),
             "PriorityClass" => drop(policies::class_priority(object)),
             "RuntimeClass" => object.root.get("handler").accept(),
             "LimitRange" => policies::limit_range(object),
             "ResourceQuota" => policies::quota(object, &mut desired.quotas),
-            "NetworkPolicy" => policies::network_policy(object, &pods),
+            "NetworkPolicy" => policies::network_policy(objects, object, &pods),
             _ => {}
         }
     }
@@ -134,10 +150,10 @@ fn read<'a>(objects: &'a Objects<'a>, asked: Asked<'_>) -> DesiredJobs {
         ingress::certificates(objects, object, &mut desired);
     }
     for object in objects.of("HorizontalPodAutoscaler") {
-        policies::autoscale(object, &mut pods);
+        policies::autoscale(objects, object, &mut pods);
     }
     for object in objects.of("PodDisruptionBudget") {
-        policies::budget(object, &mut pods);
+        policies::budget(objects, object, &mut pods);
     }
     for middleware in objects.of("Middleware").filter(|it| !it.spec().was_read()) {
         middleware.spec().accept();
@@ -158,6 +174,9 @@ fn read<'a>(objects: &'a Objects<'a>, asked: Asked<'_>) -> DesiredJobs {
     } in pods
     {
         let root = template.object.root;
+        if !root.take(0) {
+            break;
+        }
         job.constraints
             .extend(asked.on.map(|on| format!("name={on}")));
         if !names.insert((job.project.clone(), job.name.clone())) {
@@ -166,7 +185,7 @@ fn read<'a>(objects: &'a Objects<'a>, asked: Asked<'_>) -> DesiredJobs {
                 template.name
             ));
         }
-        validate(&job, root);
+        validate(&mut job, root);
         desired.claims.extend(claims);
         let list = if job.count == 0 {
             &mut desired.off
@@ -183,7 +202,7 @@ fn read<'a>(objects: &'a Objects<'a>, asked: Asked<'_>) -> DesiredJobs {
 }
 
 /// Reports the problems of a complete job at the line of its workload.
-fn validate(job: &JobRequest, workload: Field<'_>) {
+fn validate(job: &mut JobRequest, workload: Field<'_>) {
     if let Some(warning) = gathered(job) {
         workload.warn(warning);
     }
@@ -191,12 +210,9 @@ fn validate(job: &JobRequest, workload: Field<'_>) {
     if job.image.as_ref().is_none_or(String::is_empty) {
         return;
     }
-    let mut checked = job.clone();
-    checked.count = checked.count.max(1);
-    // Files get their hashes when they are uploaded.
-    checked.files.clear();
-    checked.steps_mut().for_each(|step| step.files.clear());
-    if let Err(error) = spec_from_request(checked) {
+    let spec =
+        checkable(job).and_then(|job| spec_from_request(job).map_err(|error| error.to_string()));
+    if let Err(error) = spec {
         workload.error(error);
     }
 }

@@ -1,10 +1,15 @@
 //! The objects of all files, indexed so that they can refer to each other.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
+use super::config::{Data, data};
 use super::field::Field;
 use super::harmless;
+use super::index::PodIndex;
+use super::policies::scale_target;
+use crate::budget::Budget;
 use crate::compose::Asked;
 
 /// Kinds that become jobs.
@@ -16,8 +21,8 @@ const NAMESPACED: &str = "Service Ingress IngressRoute Middleware ConfigMap Secr
 /// Supported kinds without a namespace.
 const GLOBAL: &str = "PersistentVolume PriorityClass RuntimeClass";
 const DEFAULT_NAMESPACE: &str = "default";
-/// Maximum total size of the ConfigMap and Secret data that is copied into jobs, in bytes.
-const MAX_COPIED: usize = 256 << 20;
+/// Maximum length of a name or a namespace, as in Kubernetes.
+const MAX_NAME: usize = 253;
 
 pub(super) fn is_in(kinds: &str, kind: &str) -> bool {
     kinds.split(' ').any(|one| one == kind)
@@ -59,12 +64,19 @@ pub(super) struct Objects<'a> {
     index: BTreeMap<(&'a str, &'a str, &'a str), usize>,
     /// The namespace under which short Service names are resolved, if it is not that of the objects.
     pub(super) renamed: Option<&'a str>,
-    /// Size of the data that was copied into jobs, in bytes.
-    copied: Cell<usize>,
+    /// Positions in `all` by kind.
+    kinds: BTreeMap<&'a str, Vec<usize>>,
+    /// The namespace, kind and name of each workload that has a HorizontalPodAutoscaler.
+    pub(super) autoscaled: BTreeSet<(&'a str, &'a str, &'a str)>,
+    /// The ConfigMaps and Secrets that have been decoded, by position in `all`.
+    decoded: RefCell<BTreeMap<usize, Rc<Data>>>,
+    /// Empty until the workloads have been read.
+    pub(super) pods: RefCell<PodIndex>,
+    budget: Budget,
 }
 
 impl<'a> Objects<'a> {
-    pub(super) fn new(documents: &[Field<'a>], asked: Asked<'a>) -> Self {
+    pub(super) fn new(documents: &[Field<'a>], asked: Asked<'a>, budget: &Budget) -> Self {
         let mut found = Vec::new();
         for document in documents {
             collect(*document, &mut found);
@@ -82,7 +94,11 @@ impl<'a> Objects<'a> {
                 1 => asked.project,
                 _ => None,
             },
-            copied: Cell::new(0),
+            kinds: BTreeMap::new(),
+            autoscaled: BTreeSet::new(),
+            decoded: RefCell::default(),
+            pods: RefCell::default(),
+            budget: budget.clone(),
         };
         for mut object in found {
             if !object.has_namespace && !is_in(GLOBAL, object.kind) {
@@ -97,14 +113,37 @@ impl<'a> Objects<'a> {
                     .refuse("the object is defined twice; remove one definition");
             } else {
                 objects.index.insert(key, objects.all.len());
+                objects
+                    .kinds
+                    .entry(object.kind)
+                    .or_default()
+                    .push(objects.all.len());
                 objects.all.push(object);
             }
         }
+        objects.autoscaled = objects
+            .of("HorizontalPodAutoscaler")
+            .map(scale_target)
+            .collect();
         objects
     }
 
+    /// Returns the objects of some kinds in file order, or none if the budget is exceeded.
     pub(super) fn of(&self, kinds: &'static str) -> impl Iterator<Item = &Object<'a>> {
-        self.all.iter().filter(|object| is_in(kinds, object.kind))
+        let lists = kinds.split(' ').filter_map(|kind| self.kinds.get(kind));
+        let lists = lists.filter(|list| self.budget.work(list.len()));
+        let mut positions: Vec<usize> = lists.flatten().copied().collect();
+        positions.sort_unstable();
+        positions.into_iter().map(|at| &self.all[at])
+    }
+
+    /// Returns the entries of a ConfigMap or Secret, which is decoded only once.
+    pub(super) fn data(&self, object: &Object<'_>) -> Rc<Data> {
+        let index: &BTreeMap<(&str, &str, &str), usize> = &self.index;
+        let at = index.get(&(object.kind, object.namespace, object.name));
+        let mut decoded = self.decoded.borrow_mut();
+        at.map(|at| Rc::clone(decoded.entry(*at).or_insert_with(|| Rc::new(data(object)))))
+            .unwrap_or_default()
     }
 
     /// Returns an object. Global objects have the empty namespace.
@@ -123,19 +162,6 @@ impl<'a> Objects<'a> {
         let text = name.required().text()?;
         self.find(kind, namespace, text)
             .or_else(|| name.refused(missing(kind, text)))
-    }
-
-    /// Accounts for data that `at` copies into a job. Returns false if the total is too large.
-    pub(super) fn charge(&self, at: Field<'a>, bytes: usize) -> bool {
-        self.copied.set(self.copied.get().saturating_add(bytes));
-        let fits = self.copied.get() <= MAX_COPIED;
-        if !fits {
-            let max = MAX_COPIED >> 20;
-            at.error(format!(
-                "the pods use more than {max} MiB of ConfigMaps and Secrets; apply fewer at a time"
-            ));
-        }
-        fits
     }
 }
 
@@ -195,6 +221,10 @@ fn collect<'a>(root: Field<'a>, found: &mut Vec<Object<'a>>) {
     }
     if root.get("metadata").get("name").required().is_empty() {
         return root.accept();
+    }
+    if name.len().max(object.namespace.len()) > MAX_NAME {
+        let text = format!("the name or the namespace is too long (maximum {MAX_NAME} bytes)");
+        return root.of_object(kind, "").refuse(text);
     }
     if !is_in("Ingress IngressRoute", kind) {
         accept_annotations(object.annotations());

@@ -11,6 +11,7 @@ use super::field::Field;
 use super::objects::{Object, Objects, accept_annotations};
 use super::scheduling::{constraint, node_terms};
 use super::volumes::Volumes;
+use crate::budget::{JOB, VALUE, size};
 use crate::desired_jobs::{InlineSecret, SecretPlace};
 
 /// Default for `terminationGracePeriodSeconds`.
@@ -79,13 +80,17 @@ impl<'a> Template<'a> {
     pub(super) fn new(objects: &'a Objects<'a>, object: Object<'a>, template: Field<'a>) -> Self {
         let metadata = template.get("metadata");
         accept_annotations(metadata.get("annotations"));
+        let labels = metadata.get("labels").pairs();
+        // The job and the index of pods have copies of the labels.
+        template
+            .take(JOB + 4 * object.project.len() + 2 * size(&labels) + 2 * VALUE * labels.len());
         Self {
             objects,
             object,
             metadata,
             spec: template.get("spec"),
             name: object.name.to_owned(),
-            labels: metadata.get("labels").pairs(),
+            labels,
             is_single: true,
             completion_index: None,
             secrets: RefCell::default(),
@@ -99,6 +104,7 @@ impl<'a> Template<'a> {
 
     /// Notes that a variable or file of a container has a secret value.
     pub(super) fn mark_secret(&self, container: Field<'a>, name: &str, place: SecretPlace) {
+        container.take(4 * VALUE + name.len());
         self.secrets.borrow_mut().push(InlineSecret {
             name: name.to_owned(),
             step: container.get("name").string().to_owned(),
@@ -202,8 +208,11 @@ impl<'a> Template<'a> {
                     .forbid("an init container runs to completion; remove the probe");
             }
             (step.ready, step.health) = (None, None);
-            for sidecar in &mut job.sidecars {
-                sidecar.before.get_or_insert_with(|| step.name.clone());
+            for sidecar in job.sidecars.iter_mut().rev() {
+                if sidecar.before.is_some() || !field.take(step.name.len()) {
+                    break;
+                }
+                sidecar.before = Some(step.name.clone());
             }
             job.init_steps.push(step);
         }
@@ -245,6 +254,9 @@ impl<'a> Template<'a> {
         for alias in spec.get("hostAliases").items() {
             let address = alias.get("ip").required().string();
             let names = alias.get("hostnames").texts();
+            if !alias.budget().take_each(names.len(), address.len()) {
+                break;
+            }
             job.extra_hosts
                 .extend(names.iter().map(|name| format!("{name}:{address}")));
         }

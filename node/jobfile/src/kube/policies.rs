@@ -7,7 +7,7 @@ use starling_request::amount;
 
 use super::container::resource_name;
 use super::field::Field;
-use super::objects::{Object, missing};
+use super::objects::{Object, Objects, missing};
 use super::pod::{Pod, Template, find_port};
 use super::scheduling::select;
 use super::workloads::share;
@@ -100,9 +100,9 @@ pub(super) fn quota(object: &Object<'_>, quotas: &mut BTreeMap<String, Quota>) {
 }
 
 /// Applies a PodDisruptionBudget to the services that it selects.
-pub(super) fn budget(object: &Object<'_>, pods: &mut [Pod<'_>]) {
+pub(super) fn budget(objects: &Objects<'_>, object: &Object<'_>, pods: &mut [Pod<'_>]) {
     let spec = object.spec();
-    let mut selected = select(pods, object.namespace, spec.get("selector"));
+    let mut selected = select(objects, pods, object.namespace, spec.get("selector"));
     selected.retain(|at| {
         pods[*at].job.restart == Some(RestartPolicy::Always) && pods[*at].job.on.is_none()
     });
@@ -125,25 +125,29 @@ pub(super) fn budget(object: &Object<'_>, pods: &mut [Pod<'_>]) {
     }
 }
 
-fn scales(autoscaler: &Object<'_>, workload: &Object<'_>) -> bool {
+/// Returns the namespace, kind and name of the workload of a HorizontalPodAutoscaler.
+pub(super) fn scale_target<'a>(autoscaler: &Object<'a>) -> (&'a str, &'a str, &'a str) {
     let target = autoscaler.spec().get("scaleTargetRef");
-    let target = (
+    (
         autoscaler.namespace,
         target.get("kind").string(),
         target.get("name").string(),
-    );
-    target == (workload.namespace, workload.kind, workload.name)
+    )
 }
 
-/// Returns the HorizontalPodAutoscaler of a workload.
-pub(super) fn autoscaler<'a>(pod: &Template<'a>) -> Option<&'a Object<'a>> {
-    pod.objects
-        .of("HorizontalPodAutoscaler")
-        .find(|it| scales(it, &pod.object))
+/// Whether a workload has a HorizontalPodAutoscaler.
+pub(super) fn is_autoscaled(pod: &Template<'_>) -> bool {
+    let Object {
+        namespace,
+        kind,
+        name,
+        ..
+    } = pod.object;
+    pod.objects.autoscaled.contains(&(namespace, kind, name))
 }
 
 /// Applies a HorizontalPodAutoscaler. Routes must be complete, because the ingress measures the target.
-pub(super) fn autoscale(object: &Object<'_>, pods: &mut [Pod<'_>]) {
+pub(super) fn autoscale(objects: &Objects<'_>, object: &Object<'_>, pods: &mut [Pod<'_>]) {
     let spec = object.spec();
     let min = spec.get("minReplicas").number().unwrap_or(1);
     let max = spec.get("maxReplicas").required().number().unwrap_or(min);
@@ -167,10 +171,11 @@ pub(super) fn autoscale(object: &Object<'_>, pods: &mut [Pod<'_>]) {
     let Some(kind) = kind.one_of(&kinds) else {
         return;
     };
-    let Some(Pod { job, .. }) = pods
-        .iter_mut()
-        .find(|pod| scales(object, &pod.template.object))
-    else {
+    let at = objects
+        .pods
+        .borrow()
+        .workload(object.namespace, kind, name.string());
+    let Some(Pod { job, .. }) = at.map(|at| &mut pods[at]) else {
         return name.error(missing(kind, name.string()));
     };
     // As in Kubernetes, a workload that is scaled to zero stays off.
@@ -204,9 +209,9 @@ pub(super) fn autoscale(object: &Object<'_>, pods: &mut [Pod<'_>]) {
 }
 
 /// Refuses a NetworkPolicy unless it admits all traffic to the declared ports of its pods.
-pub(super) fn network_policy(object: &Object<'_>, pods: &[Pod<'_>]) {
+pub(super) fn network_policy(objects: &Objects<'_>, object: &Object<'_>, pods: &[Pod<'_>]) {
     let spec = object.spec();
-    let selected = select(pods, object.namespace, spec.get("podSelector"));
+    let selected = select(objects, pods, object.namespace, spec.get("podSelector"));
     let types = spec.get("policyTypes").texts();
     let has = |kind: &str| types.iter().any(|it| it == kind);
     let open = |rules, peers| {
@@ -219,6 +224,7 @@ pub(super) fn network_policy(object: &Object<'_>, pods: &[Pod<'_>]) {
         let lists = |rule: Field<'_>, number| {
             rule.get("ports")
                 .items()
+                .take_while(|it| it.budget().search(ports.len()))
                 .any(|it| find_port(&ports, it.get("port").string()) == Some(number))
         };
         let is_open = |number| {

@@ -2,7 +2,6 @@
 
 use starling_api::{HealthRequest, JobRequest, Quantity, ReadyRequest};
 
-use super::config::expand;
 use super::field::Field;
 use super::pod::{ContainerPort, find_port, seconds};
 
@@ -28,7 +27,10 @@ fn check(probe: Field<'_>, job: &JobRequest, ports: &[ContainerPort<'_>]) -> Che
     };
     if action.key == "exec" {
         let words = action.get("command").required().texts();
-        check.command = words.iter().map(|word| expand(word, &job.env)).collect();
+        check.command = words
+            .iter()
+            .map(|word| action.expand(word, &job.env))
+            .collect();
         return check;
     }
     let port = action.get("port").required();

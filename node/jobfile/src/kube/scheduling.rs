@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::field::Field;
+use super::objects::Objects;
 use super::pod::Pod;
 use crate::compose::architecture;
 
@@ -45,6 +46,9 @@ pub(super) fn node_terms(selector: Field<'_>) -> Vec<String> {
             let key = expression.get("key").required().string();
             let values = expression.get("values").texts();
             let operator = expression.get("operator").required();
+            if !expression.budget().take_each(values.len(), key.len()) {
+                break;
+            }
             let is_same_choice = operator.string() == "In"
                 && index == 0
                 && choices.iter().all(|(other, _)| *other == key);
@@ -96,6 +100,7 @@ pub(super) fn apply(pods: &mut [Pod<'_>], index: usize) {
     }
     for constraint in spec.get("topologySpreadConstraints").items() {
         let selected = select(
+            pods[index].template.objects,
             pods,
             pods[index].template.object.namespace,
             constraint.get("labelSelector"),
@@ -127,14 +132,21 @@ fn term(pods: &[Pod<'_>], index: usize, rule: Field<'_>) -> Vec<String> {
     if namespaces.is_empty() {
         namespaces.push(own.namespace.to_owned());
     }
-    let selected = namespaces
-        .iter()
-        .flat_map(|namespace| select(pods, namespace, rule.get("labelSelector")));
+    let selected = namespaces.iter().flat_map(|namespace| {
+        select(
+            pods[index].template.objects,
+            pods,
+            namespace,
+            rule.get("labelSelector"),
+        )
+    });
     let names = selected.map(|at| match &pods[at].template {
         other if other.object.project == own.project => other.name.clone(),
         other => format!("{}/{}", other.object.project, other.name),
     });
-    let names: Vec<_> = names.collect();
+    let names: Vec<_> = names
+        .take_while(|name| rule.budget().take_each(1, name.len()))
+        .collect();
     if names.is_empty() {
         rule.error("the `labelSelector` matches no workload of this namespace; add its manifest with another `-f`");
     }
@@ -142,16 +154,23 @@ fn term(pods: &[Pod<'_>], index: usize, rule: Field<'_>) -> Vec<String> {
 }
 
 /// Returns the indexes of the namespace's pods that a label selector matches. An absent selector matches none.
-pub(super) fn select(pods: &[Pod<'_>], namespace: &str, selector: Field<'_>) -> Vec<usize> {
+pub(super) fn select(
+    objects: &Objects<'_>,
+    pods: &[Pod<'_>],
+    namespace: &str,
+    selector: Field<'_>,
+) -> Vec<usize> {
     // The selector is checked even if the namespace has no pods.
     matches(selector, &BTreeMap::new());
-    let is_selected = |index: &usize| {
-        let template = &pods[*index].template;
-        selector.exists()
-            && template.object.namespace == namespace
-            && matches(selector, &template.labels)
-    };
-    (0..pods.len()).filter(is_selected).collect()
+    if !selector.exists() {
+        return Vec::new();
+    }
+    let index = objects.pods.borrow();
+    let candidates = index.candidates(namespace, &selector.get("matchLabels").pairs());
+    let candidates = candidates.iter().copied().take_while(|_| selector.take(0));
+    candidates
+        .filter(|at| matches(selector, &pods[*at].template.labels))
+        .collect()
 }
 
 pub(super) fn has_labels(

@@ -6,9 +6,10 @@ use super::field::Field;
 use super::objects::{Object, Objects, missing};
 use super::pod::{Pod, Template, find_port, protocol};
 use super::scheduling::has_labels;
+use crate::budget::{VALUE, size};
 
 /// The network that all pods join.
-const NETWORK: &str = "kubernetes";
+pub const NETWORK: &str = "kubernetes";
 const DOMAIN: &str = "svc.cluster.local";
 
 /// Returns the domain of a namespace's Services. A project name may have characters that DNS does not allow.
@@ -55,6 +56,7 @@ pub(super) fn join_network(pod: &Template<'_>, job: &mut JobRequest) {
     search.extend(config.get("searches").texts());
     for option in config.get("options").items() {
         let name = option.get("name").required().string();
+        option.budget().work(options.len());
         options.retain(|it| it.split(':').next() != Some(name));
         options.push(match option.get("value").text() {
             Some(value) => format!("{name}:{value}"),
@@ -79,15 +81,20 @@ pub(super) fn join_network(pod: &Template<'_>, job: &mut JobRequest) {
 }
 
 /// Returns the indexes of the pods that a Service selects.
-fn selected(service: &Object<'_>, pods: &[Pod<'_>]) -> Vec<usize> {
-    let selector = service.spec().get("selector").pairs();
-    let is_selected = |at: &usize| {
-        let pod = &pods[*at].template;
-        !selector.is_empty()
-            && pod.object.namespace == service.namespace
-            && has_labels(&selector, &pod.labels)
-    };
-    (0..pods.len()).filter(is_selected).collect()
+fn selected(objects: &Objects<'_>, service: &Object<'_>, pods: &[Pod<'_>]) -> Vec<usize> {
+    let (selector, index) = (
+        service.spec().get("selector").pairs(),
+        objects.pods.borrow(),
+    );
+    let (steps, budget) = (1 + size(&selector) / VALUE, service.root.budget());
+    let candidates = index
+        .candidates(service.namespace, &selector)
+        .iter()
+        .copied();
+    let candidates = candidates.take_while(|_| !selector.is_empty() && budget.work(steps));
+    candidates
+        .filter(|at| has_labels(&selector, &pods[*at].template.labels))
+        .collect()
 }
 
 /// Returns the port of `pod` behind a port of a Service. A pod that lacks a named port has none.
@@ -124,7 +131,7 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
         .forbid("use `type: LoadBalancer`, which publishes the ports on the task's node");
     let includes_unready = spec.get("publishNotReadyAddresses").is_true();
     super::ingress::service_protocol(service, spec.absent());
-    let selected = selected(service, pods);
+    let selected = selected(objects, service, pods);
     if selected.is_empty() {
         let selector = spec.get("selector").pairs();
         let labels: Vec<_> = selector
@@ -162,7 +169,10 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
                 name.string()
             ));
         }
-        for at in &selected {
+        for at in selected
+            .iter()
+            .take_while(|_| port.take(size(&names) + 2 * VALUE))
+        {
             let Some(inside) = target(port, &pods[*at]) else {
                 continue;
             };
@@ -183,6 +193,9 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
     }
     for at in selected {
         let Pod { job, subdomain, .. } = &mut pods[at];
+        if !spec.take(2 * (size(&names) + job.hostname.as_ref().map_or(0, String::len))) {
+            break;
+        }
         let Some(aliases) = job.networks.get_mut(NETWORK) else {
             continue;
         };
@@ -209,7 +222,7 @@ fn publish(
 ) {
     for outside in node_ports {
         let port = format!("{outside}:{inside}{protocol}");
-        if !job.ports.contains(&port) {
+        if service.budget().search(job.ports.len()) && !job.ports.contains(&port) {
             job.ports.push(port);
         }
         if *outside > 0 && job.count > 1 {
@@ -255,7 +268,7 @@ pub(super) fn backend<'a>(
             service.name
         ));
     };
-    let selected = selected(&service, pods);
+    let selected = selected(objects, &service, pods);
     let targets: Vec<_> = selected
         .iter()
         .filter_map(|at| Some((*at, target(entry, &pods[*at])?)))

@@ -7,6 +7,7 @@ use super::ingress::{class, publish, secret_texts, users};
 use super::objects::{Object, Objects, missing};
 use super::pod::Pod;
 use super::services::backend;
+use crate::budget::VALUE;
 use crate::compose::routers::{HTTP_ENTRY_POINTS, HTTPS_ENTRY_POINTS, Settings, middlewares, rule};
 
 /// Maximum number of middlewares of a route, including those in chains.
@@ -92,9 +93,9 @@ pub(super) fn annotations<'a>(
 /// Returns the Middleware that `NAMESPACE-NAME@kubernetescrd` names.
 fn qualified<'a>(objects: &Objects<'a>, name: &str, at: Field<'a>) -> Option<Object<'a>> {
     let own = name.strip_suffix("@kubernetescrd");
-    let found = objects
-        .of("Middleware")
-        .find(|it| own == Some(&format!("{}-{}", it.namespace, it.name)));
+    let found = objects.of("Middleware").find(|it| {
+        own.and_then(|own| own.strip_prefix(it.namespace)?.strip_prefix('-')) == Some(it.name)
+    });
     found.copied().or_else(|| {
         at.refused(format!(
             "the Middleware `{name}` is not defined; add its manifest with another `-f`"
@@ -168,6 +169,7 @@ fn apply_middlewares<'a>(
 
 /// Converts the settings of a Middleware into the form that they have in labels.
 fn flatten(field: Field<'_>, key: &str, settings: &mut Settings) {
+    field.take(key.len());
     if field.is_map() && !field.is_empty() {
         for entry in field.entries() {
             flatten(
@@ -221,6 +223,10 @@ pub(super) fn apply<'a>(objects: &Objects<'a>, object: &Object<'a>, pods: &mut [
             ))
         });
         let priority = field.get("priority").number().filter(|it| *it != 0);
+        field.take(
+            2 * size_of::<Route<'_>>()
+                + names.iter().flatten().map(rule::Name::size).sum::<usize>(),
+        );
         routes.push(Route {
             field,
             names: names.unwrap_or_default(),
@@ -230,7 +236,15 @@ pub(super) fn apply<'a>(objects: &Objects<'a>, object: &Object<'a>, pods: &mut [
             options,
         });
     }
+    let names: usize = routes.iter().map(|route| route.names.len().max(1)).sum();
     for route in &routes {
+        let size: usize = route.names.iter().map(rule::Name::size).sum();
+        if !spec
+            .budget()
+            .search(names.saturating_mul(1 + size / (2 * VALUE)))
+        {
+            return;
+        }
         let covers = |other: &Route<'_>| {
             other.names.iter().any(|wide| {
                 route
@@ -280,7 +294,7 @@ fn add_route<'a>(
         ) else {
             continue;
         };
-        for name in &route.names {
+        for name in route.names.iter().take_while(|_| service.take(0)) {
             let path = if name.path == "/" && !name.is_exact {
                 ""
             } else {
@@ -291,6 +305,7 @@ fn add_route<'a>(
                 false => (!path.is_empty()).then_some(PathMatch::StartsWith),
             };
             publish(
+                objects,
                 pods,
                 &backend,
                 &format!("{}{path}", name.host),

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use starling_api::{FileEntry, FileRequest, InlineFile, JobRequest, Quantity};
 
-use super::config::{Files, expand};
+use super::config::Files;
 use super::field::Field;
 use super::objects::{Object, Objects, accept_annotations};
 use super::pod::Template;
 use super::scheduling::{matches, node_terms};
+use crate::budget::{FILE, VALUE};
 use crate::desired_jobs::SecretPlace;
 
 /// Default permissions of the files in a volume.
@@ -142,6 +143,7 @@ impl<'a> Volumes<'a> {
             true => format!("{project}_{namespace}_{name}"),
             false => format!("{project}_{name}"),
         };
+        root.take(4 * (VALUE + volume.len()));
         self.claims.insert(volume.clone(), name.to_owned());
         Source::Mount(volume, Vec::new())
     }
@@ -155,7 +157,7 @@ impl<'a> Volumes<'a> {
             let expression = mount
                 .get("subPathExpr")
                 .text()
-                .map(|text| expand(text, &job.env));
+                .map(|text| mount.expand(text, &job.env));
             let sub_path = normalize(
                 expression
                     .as_deref()
@@ -170,6 +172,7 @@ impl<'a> Volumes<'a> {
             }
             match self.sources.get(name) {
                 Some(Source::Mount(source, options)) => {
+                    mount.take(VALUE + source.len());
                     let mut options: Vec<String> =
                         options.iter().map(|it| (*it).to_owned()).collect();
                     if is_read_only && !options.iter().any(|it| it == "ro") {
@@ -185,14 +188,10 @@ impl<'a> Volumes<'a> {
                     job.tmpfs.push(format!("{target}:{options}{read_only}"));
                 }
                 Some(Source::Files(files)) => {
-                    let texts = files
-                        .values()
-                        .flat_map(|(file, _)| file.text.iter().chain(&file.base64));
-                    if pod.objects.charge(mount, texts.map(String::len).sum()) {
-                        let mark = |name: &str, place| pod.mark_secret(container, name, place);
-                        let entry = select(files, &sub_path, &target, mark);
-                        job.files.push(FileRequest::Long(entry));
-                    }
+                    let mark = |name: &str, place| pod.mark_secret(container, name, place);
+                    job.files.push(FileRequest::Long(select(
+                        mount, files, &sub_path, &target, mark,
+                    )));
                 }
                 Some(Source::Invalid) => {}
                 None => mount.error(format!(
@@ -211,12 +210,23 @@ fn normalize(path: &str) -> String {
 
 /// Returns the file or directory at `path` in a volume. As in Kubernetes, a missing path is an empty directory.
 /// `mark` gets the name and the place of each secret value in it.
-fn select(files: &Files, path: &str, target: &str, mark: impl Fn(&str, SecretPlace)) -> FileEntry {
+fn select(
+    mount: Field<'_>,
+    files: &Files,
+    path: &str,
+    target: &str,
+    mark: impl Fn(&str, SecretPlace),
+) -> FileEntry {
+    mount.take(3 * FILE);
     let mut entry = FileEntry {
         dest: Some(target.to_owned()),
         ..FileEntry::default()
     };
     let take = |(file, secret): &(InlineFile, Option<String>), path: Option<&str>| {
+        let texts = file.text.iter().chain(&file.base64).map(String::len);
+        if !mount.take(FILE + texts.sum::<usize>() + target.len() + 2 * path.map_or(0, str::len)) {
+            return InlineFile::default();
+        }
         if let Some(name) = secret {
             let (dest, path) = (target.to_owned(), path.map(str::to_owned));
             mark(name, SecretPlace::File { dest, path });
@@ -232,8 +242,8 @@ fn select(files: &Files, path: &str, target: &str, mark: impl Fn(&str, SecretPla
     } else {
         format!("{path}/")
     };
-    let below = files.iter().filter_map(|(name, file)| {
-        let name = name.strip_prefix(&prefix)?;
+    let below = files.range(prefix.clone()..).map_while(|(name, file)| {
+        let name = name.strip_prefix(&prefix).filter(|_| mount.take(0))?;
         Some((name.to_owned(), take(file, Some(name))))
     });
     entry.entries = Some(below.collect());

@@ -6,6 +6,7 @@ use starling_spec::{After, Condition};
 use super::field::Field;
 use super::objects::{Object, Objects};
 use super::pod::{Pod, Template, seconds};
+use crate::budget::VALUE;
 
 /// Default for a Job's `backoffLimit`.
 const BACKOFF_LIMIT: u32 = 6;
@@ -66,7 +67,7 @@ fn service<'a>(spec: Field<'a>, template: Template<'a>, mut update: UpdateReques
 
 fn deployment<'a>(spec: Field<'a>, mut template: Template<'a>) -> Pod<'a> {
     let replicas = spec.get("replicas").number().unwrap_or(1);
-    template.is_single = replicas <= 1 && super::policies::autoscaler(&template).is_none();
+    template.is_single = replicas <= 1 && !super::policies::is_autoscaled(&template);
     spec.get("paused")
         .forbid_true("apply the manifest when it should take effect");
     let mut update = UpdateRequest {
@@ -301,12 +302,14 @@ pub(super) fn order_hooks(pods: &mut [Pod<'_>]) {
     for index in 0..pods.len() {
         let is_awaited = |at: &usize| {
             let other = &pods[*at].job;
-            phases[*at] < phases[index]
-                && other.project == pods[index].job.project
-                && other.count > 0
-                && other.schedule.is_none()
+            other.project == pods[index].job.project && other.count > 0 && other.schedule.is_none()
         };
-        let earlier = (0..index)
+        let (end, root) = (
+            phases.partition_point(|it| *it < phases[index]),
+            pods[index].template.object.root,
+        );
+        let earlier = (0..end)
+            .take_while(|at| root.take(VALUE + pods[*at].template.name.len()))
             .filter(is_awaited)
             .map(|at| match pods[at].job.restart {
                 Some(RestartPolicy::Always) => when_ready(&pods[at]),

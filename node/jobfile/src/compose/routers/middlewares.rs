@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use starling_api::RouteRequest;
 
 use super::{Settings, is_true, list, local_name};
+use crate::budget::{Budget, size};
 
 /// Maximum number of middlewares of a router, including those in chains.
 const MAX_MIDDLEWARES: usize = 64;
@@ -38,10 +39,14 @@ pub(super) fn apply(
     names: &str,
     route: &mut RouteRequest,
     notes: &mut Vec<String>,
+    budget: &Budget,
 ) -> Vec<String> {
     let mut pending: Vec<String> = list(names).into_iter().rev().collect();
     let (mut problems, mut seen) = (Vec::new(), Vec::new());
     while let Some(name) = pending.pop() {
+        if !budget.search(seen.len()) {
+            break;
+        }
         if seen.contains(&name) {
             continue;
         }
@@ -51,6 +56,8 @@ pub(super) fn apply(
         let applied = match local_name(&name).and_then(|name| definitions.get(name)) {
             None => Err("is not defined by a label in this file".to_owned()),
             Some(None) => Err("has conflicting definitions".to_owned()),
+            // The settings are split into lists, and a chain may repeat them.
+            Some(Some(settings)) if !budget.take(16 * size(settings)) => return Vec::new(),
             Some(Some(settings)) => {
                 match settings.get("chain.middlewares") {
                     Some(chain) if settings.len() == 1 => {

@@ -1,8 +1,12 @@
 //! Parses the rule of a Traefik router.
 
+use crate::budget::VALUE;
+
 /// Maximum nesting of parentheses, and maximum number of names in a rule.
 const MAX_DEPTH: usize = 8;
 const MAX_NAMES: usize = 64;
+/// Maximum length of a rule, in bytes.
+const MAX_RULE: usize = 16 << 10;
 
 /// A host with a path, one of the alternatives of a rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,6 +26,11 @@ impl Name {
         covers_path && self.host.eq_ignore_ascii_case(&other.host)
     }
 
+    /// The memory of the name, in bytes.
+    pub(crate) const fn size(&self) -> usize {
+        2 * VALUE + self.host.len() + self.path.len()
+    }
+
     /// Combines a host with a path. `None` if both have a host or a path.
     fn and(&self, other: &Self) -> Option<Self> {
         let is_disjoint = (self.host.is_empty() || other.host.is_empty())
@@ -36,6 +45,9 @@ impl Name {
 
 /// The names that a rule matches. `None` if it has other matchers, or an alternative without a host.
 pub(crate) fn names(mut rule: &str) -> Option<Vec<Name>> {
+    if rule.len() > MAX_RULE {
+        return None;
+    }
     let names = alternatives(&mut rule, 0)?;
     let is_complete = rule.trim().is_empty() && names.iter().all(|name| !name.host.is_empty());
     is_complete.then_some(names)
@@ -75,7 +87,9 @@ fn term(text: &mut &str, depth: usize) -> Option<Vec<Name>> {
     let name = |value: &str| {
         let (value, mut name) = (value.trim().trim_matches(['`', '"', '\'']), Name::default());
         match matcher.trim() {
-            "Host" if !value.contains(['/', '=', '*']) => name.host = value.to_owned(),
+            "Host" if !value.is_empty() && !value.contains(['/', '=', '*']) => {
+                name.host = value.to_owned()
+            }
             // Braces enclose a regular expression in Traefik 2.
             "Path" | "PathPrefix" if value.starts_with('/') && !value.contains('{') => {
                 (name.path, name.is_exact) = (value.to_owned(), matcher.trim() == "Path");

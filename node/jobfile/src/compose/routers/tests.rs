@@ -32,7 +32,7 @@ fn read(lines: &str) -> (JobRequest, String) {
     );
     let (own, mut job) = (labels(lines), JobRequest::new(["true"]));
     job.ports = vec!["8080:80".into()];
-    let warnings = Routers::new([&other, &own]).publish(&own, &mut job);
+    let warnings = Routers::new([&other, &own], &Budget::default()).publish(&own, &mut job);
     (job, warnings.join("\n"))
 }
 

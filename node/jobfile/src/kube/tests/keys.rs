@@ -104,7 +104,11 @@ fn collect(value: &Json, place: Place, all: &mut Vec<Place>) {
 
 /// Returns the sample as a List, and all places in its objects.
 fn sample() -> (Json, Vec<Place>) {
-    let items: Vec<_> = yaml::documents(SHOP).unwrap().iter().map(to_json).collect();
+    let items: Vec<_> = yaml::documents(SHOP, &crate::Budget::default())
+        .unwrap()
+        .iter()
+        .map(to_json)
+        .collect();
     let mut places = Vec::new();
     for (index, item) in items.iter().enumerate() {
         let (pointer, keys) = (

@@ -1,0 +1,154 @@
+//! Reads pasted files, one at a time.
+//!
+//! The readers have a budget, but a fault in one of them must not end the daemon. So a child process with limits reads
+//! each file first. Reading pasted text is deterministic, so the daemon can then do the same within those limits.
+
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use starling_api::{ApiError, DeployRequest, codes};
+use starling_deploy::source::Source;
+use starling_deploy::{Asked, DeployError};
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+use tokio::sync::Mutex;
+
+use crate::extract::MAX_BODY;
+
+/// The name of a pasted file in messages.
+const FILE_NAME: &str = "file";
+/// The internal command that calls [`trial_main`].
+const COMMAND: &str = "read-file";
+/// Maximum memory of the child, in bytes.
+const MAX_MEMORY: u64 = 128 << 20;
+/// Maximum CPU time of the child, in seconds.
+const MAX_CPU: u64 = 10;
+/// The child's stack, in bytes. It is half that of the daemon's threads.
+const STACK: usize = 1 << 20;
+
+#[derive(Clone)]
+pub(crate) struct Reader {
+    /// The `starling` program. Without it, there is no trial.
+    program: Option<PathBuf>,
+    turn: Arc<Mutex<()>>,
+}
+
+impl Reader {
+    pub(crate) fn new(program: Option<PathBuf>) -> Self {
+        let turn = Arc::default();
+        Self { program, turn }
+    }
+
+    /// The inner error is a problem of the file.
+    pub(crate) async fn read(
+        &self,
+        request: DeployRequest,
+    ) -> Result<Result<Source, DeployError>, ApiError> {
+        let turn = Arc::clone(&self.turn).lock_owned().await;
+        if let Some(program) = &self.program {
+            let has_passed = trial(program, &request).await.map_err(|error| {
+                ApiError::new(
+                    codes::UNAVAILABLE,
+                    format!("cannot start the file reader: {error}"),
+                )
+                .with_remedy("retry, or run `starling apply`")
+            })?;
+            if !has_passed {
+                let text = format!(
+                    "the file could not be read within {} MiB and {MAX_CPU} s of CPU time",
+                    MAX_MEMORY >> 20
+                );
+                return Err(ApiError::new(codes::INVALID, text)
+                    .with_remedy("apply fewer jobs at a time, or run `starling apply`"));
+            }
+        }
+        // The turn lasts while the reader runs, even if the client disconnects.
+        let read = tokio::task::spawn_blocking(move || (parse(&request), drop(turn)).0);
+        read.await
+            .map_err(|error| ApiError::internal(error.to_string()))
+    }
+}
+
+fn parse(request: &DeployRequest) -> Result<Source, DeployError> {
+    let asked = Asked {
+        project: request.project.as_deref().filter(|name| !name.is_empty()),
+        on: request.on.as_deref().filter(|name| !name.is_empty()),
+        pasted: true,
+        ..Asked::default()
+    };
+    Source::parse(
+        FILE_NAME,
+        request.text.trim_start_matches('\u{feff}'),
+        asked,
+    )
+}
+
+/// Returns whether a child accepted or refused the file within its limits. Dropping the future kills the child.
+async fn trial(program: &Path, request: &DeployRequest) -> io::Result<bool> {
+    let mut command = Command::new(program);
+    command.arg(COMMAND).kill_on_drop(true);
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    let mut child = command.spawn()?;
+    if let Some(mut input) = child.stdin.take() {
+        // The exit status shows if the child did not get the request.
+        let _ = input.write_all(&serde_json::to_vec(request)?).await;
+    }
+    Ok(child.wait().await?.success())
+}
+
+/// The child. It limits itself, reads the request from standard input, and discards the result.
+pub fn trial_main() -> io::Result<()> {
+    for (resource, limit) in [
+        (Resource::Data, MAX_MEMORY),
+        (Resource::Cpu, MAX_CPU),
+        (Resource::Core, 0),
+    ] {
+        let limit = Some(
+            getrlimit(resource)
+                .maximum
+                .map_or(limit, |it| it.min(limit)),
+        );
+        setrlimit(
+            resource,
+            Rlimit {
+                current: limit,
+                maximum: limit,
+            },
+        )?;
+    }
+    let mut input = Vec::new();
+    io::stdin()
+        .take(2 * MAX_BODY as u64)
+        .read_to_end(&mut input)?;
+    let request: DeployRequest = serde_json::from_slice(&input)?;
+    let thread = std::thread::Builder::new().stack_size(STACK);
+    let reading = thread.spawn(move || drop(parse(&request)))?;
+    reading
+        .join()
+        .map_err(|_| io::Error::other("the reader failed"))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_daemon_reads_only_a_file_that_its_child_has_survived() {
+        let read = async |program: &str| {
+            let request = DeployRequest::new("command = ['true']");
+            let read = Reader::new(Some(program.into())).read(request).await;
+            read.map(|source| source.unwrap().wanted.jobs.len())
+                .map_err(|error| error.code)
+        };
+        assert_eq!(read("true").await, Ok(1));
+        assert_eq!(read("false").await.unwrap_err(), codes::INVALID);
+        assert_eq!(read("/nonexistent").await.unwrap_err(), codes::UNAVAILABLE);
+    }
+}
