@@ -142,7 +142,9 @@ impl Executors {
         let mut running: BTreeSet<Key> = running.map(|held| (held.task, held.epoch)).collect();
         running.extend(containers.running());
         let ports = Arc::new(DynamicPorts::open(&config.dir, &running));
-        containers.isolated().release(|key| !running.contains(key));
+        containers
+            .isolated()
+            .release(|key, _| !running.contains(key));
         let bounds = (config.logs_bytes, config.logs_tasks);
         let logs = Logs::open(&config.dir, bounds, running).await;
         let executors = Self {
@@ -436,9 +438,9 @@ impl Executor for Executors {
         ];
         Box::pin(async move {
             futures::future::join_all(both).await;
-            if self.processes.task_pids().all().is_empty() {
-                self.containers.isolated().clear().await;
-            }
+            let (isolated, pids) = (self.containers.isolated(), self.processes.task_pids());
+            isolated.release(|key, is_process| is_process && pids.of(*key).is_none());
+            isolated.clean_up().await;
         })
     }
 }

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 const LISTENS: &str = "0A";
 const UNCONNECTED: &str = "07";
 /// Start of the default ephemeral port range. UDP clients have ports open in this range.
-pub const FIRST_EPHEMERAL_PORT: u16 = 32_768;
+const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 
 /// The listening TCP ports in a process's network namespace, excluding loopback. `None` if they cannot be read.
 pub fn tcp_ports(pid: u32) -> Option<BTreeSet<u16>> {

@@ -309,7 +309,7 @@ impl Driver {
         executor
             .containers()
             .isolated()
-            .set_limits(isolation::limits(engine));
+            .set_limits(|| isolation::limits(engine));
         let Capability { label, value, .. } = Capability::RESIZING;
         if !self.fixed.labels.contains_key(label) && self.parts.executor.can_resize() {
             self.fixed.labels.insert(label.to_owned(), value.to_owned());

@@ -17,9 +17,6 @@ const MAX_LABEL: usize = 120;
 /// The limits of the isolated projects, by their users.
 pub(crate) fn limits(engine: &Engine) -> BTreeMap<u32, ProjectLimits> {
     let roster = engine.roster();
-    if roster.isolated().is_empty() {
-        return BTreeMap::new();
-    }
     let users = engine
         .hosted()
         .filter_map(|it| Some((it.job, roster.project_user(&it.spec?.project)?)));

@@ -1,7 +1,7 @@
 //! Runs the readiness and health checks of this node's tasks, independently, with limited concurrency and a timeout.
 //! Changes are reported to the engine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -131,7 +131,17 @@ fn due(engine: &Engine) -> BTreeMap<(Key, bool), (Check, ProbeTarget)> {
     if jobs.is_empty() {
         return BTreeMap::new();
     }
-    let held = engine.held().filter(|held| held.ended.is_none());
+    // Until such a task runs, its port may belong to another program, which it must not reach through the daemon.
+    let is_confined = |spec: &JobSpec| {
+        spec.container.is_some() || engine.roster().project_user(&spec.project).is_some()
+    };
+    let confined = engine
+        .hosted()
+        .filter(|hosted| hosted.spec.is_some_and(is_confined));
+    let confined: BTreeSet<_> = confined.map(|hosted| hosted.job).collect();
+    let held = engine
+        .held()
+        .filter(|held| held.ended.is_none() && (held.runs || !confined.contains(&held.task.job)));
     let due = held.flat_map(|held| {
         let key = (held.task, held.epoch);
         let kind = [false, true].into_iter();

@@ -14,14 +14,16 @@ use starling::network::{TestNetwork, enter};
 use starling_api::{SetSecret, TaskState};
 use starling_testing::{has_programs, static_busybox};
 
+use crate::needs;
 use crate::partitions::wires;
-use crate::world::{CommandResult, SOON, World, program, until, until_true};
+use crate::world::{CommandResult, EXE, SOON, World, program, temp_dir, until};
 
 /// The flags of the first node. The projects that are not isolated share a user other than root.
-pub(crate) const FLAGS: [&str; 5] = [
+pub(crate) const FLAGS: [&str; 6] = [
     "--task-user",
     "nobody",
     "--host-names",
+    "--ingress",
     "--api",
     "0.0.0.0:4300",
 ];
@@ -273,6 +275,22 @@ pub(crate) async fn check_ports(mut site: Site) {
         site.reaches("open/client", &published, "web").await;
     }
 
+    let keys = json!({"publish": ["site.example=8000"], "ready": {"port": 8000, "every": "100ms"}, "restart": "always"});
+    site.start(
+        "shop/site",
+        "cd /tmp; echo page >index.html; busybox httpd -p 8000",
+        keys,
+    )
+    .await;
+    until("the ingress serves the page", SOON, async || {
+        let get = format!("busybox wget -q -O - --header 'Host: site.example' http://{node}/");
+        let result = site.on(2, &get).await;
+        (result.out == "page\n")
+            .then_some(())
+            .ok_or_else(|| format!("{result:?}"))
+    })
+    .await;
+
     // A new daemon derives the rules from the running tasks, and restores them after each flush.
     site.world.fleet.kill(0, true);
     site.on(0, "nft flush ruleset").await.ok();
@@ -435,6 +453,54 @@ async fn an_isolated_process_reaches_only_its_project_and_the_internet() {
 }
 
 #[tokio::test]
+async fn daemons_of_one_machine_keep_each_other_s_rules() {
+    let Some(wires) = network(0) else {
+        return;
+    };
+    let root = temp_dir();
+    let (exe, file) = (root.path().join("in-the-namespace"), wires.file(0));
+    fs::write(
+        &exe,
+        format!(
+            "#!/bin/sh\nexec nsenter --net={} '{EXE}' \"$@\"\n",
+            file.display()
+        ),
+    )
+    .unwrap();
+    fs::set_permissions(&exe, fs::Permissions::from_mode(0o700)).unwrap();
+    let configuration = needs::configuration(root.path());
+    let world = World::start(root, &exe, 2, &["--config", &configuration]).await;
+    let site = Site {
+        world,
+        wires,
+        image: None,
+    };
+    site.mock(0, 7000);
+    site.isolate(&["shop"]).await;
+    site.serve("shop/db", 5432, json!({})).await;
+    site.start(
+        "shop/client",
+        "",
+        json!({"services": ["db"], "constraints": ["name=node-1"]}),
+    )
+    .await;
+    for address in ["127.0.0.1 5432", "${STARLING_SERVICE_DB%:*} 4311"] {
+        site.reaches("shop/client", address, "db").await;
+    }
+    let has_tables = async |count| {
+        let tables = site.on(0, "nft list tables").await.ok();
+        (tables.lines().count() == count)
+            .then_some(())
+            .ok_or(tables)
+    };
+    has_tables(2).await.unwrap();
+    site.stop("shop/client").await;
+    until("one table is left", SOON, async || has_tables(1).await).await;
+    site.is_refused(&["shop/db"], &["127.0.0.1 7000"]).await;
+    site.end().await;
+}
+
+#[tokio::test]
 async fn the_daemon_gives_an_isolated_process_no_foreign_name_or_port() {
     if let Some(site) = Site::of_processes(1).await {
         check_names_and_progress(site).await;
@@ -537,7 +603,7 @@ async fn an_existing_volume_stays_writable_after_isolation_and_after_a_move() {
     };
     let keys = json!({"volumes": ["shop_data"], "constraints": [], "restart": "always"});
     let script = "cd $STARLING_VOLUME_SHOP_DATA; umask 77; mkdir -p a; echo line >>a/log";
-    site.start("shop/db", script, keys).await;
+    site.start("shop/db", script, keys.clone()).await;
     let count = "wc -l <$STARLING_VOLUME_SHOP_DATA/a/log";
     site.prints("shop/db", count, "1").await;
     let volume = |at: usize| site.world.member(at).dir.join("volumes/shop_data");
@@ -566,12 +632,13 @@ async fn an_existing_volume_stays_writable_after_isolation_and_after_a_move() {
         0
     );
 
+    site.stop("shop/db").await;
     let other = format!("node-{}", 1 - home);
     site.world
         .cli(0, &["volume", "copy", "shop_data", &other, "--move"])
         .await
         .ok();
-    until_true("the volume has moved", SOON, || volume(1 - home).exists()).await;
+    site.start("shop/db", script, keys).await;
     site.prints(
         "shop/db",
         &format!("{count}; echo $STARLING_NODE"),

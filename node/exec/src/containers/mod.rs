@@ -323,6 +323,11 @@ impl Executor for Containers {
         Box::pin(async move {
             let _ = timeout(deadline, self.shared.all_ended()).await;
             let _ = timeout(REMOVE_TIMEOUT, self.shared.remove_all()).await;
+            // A container that may have survived stays behind the firewall.
+            let running = self.running();
+            self.shared
+                .isolated
+                .release(|key, is_process| !is_process && !running.contains(key));
             lock(&self.shared.tracked).clear();
             let _ = timeout(REMOVE_TIMEOUT, self.shared.sweep_networks()).await;
         })

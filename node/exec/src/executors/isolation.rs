@@ -51,7 +51,7 @@ impl Executors {
         for key in self
             .containers
             .isolated()
-            .release(|key| tasks.contains(key))
+            .release(|key, _| tasks.contains(key))
         {
             self.ports.release(key);
         }
@@ -59,16 +59,10 @@ impl Executors {
 
     /// Refuses a launch of an isolated project that has not been prepared.
     pub(super) fn check_isolation(&self, launch: &Launch) -> Result<(), IsolationError> {
-        let Some(project) = &launch.isolation.project else {
-            return Ok(());
-        };
-        match self
-            .containers
-            .isolated()
-            .project_user((launch.task, launch.epoch))
-        {
-            Some(user) if user == project.user => Ok(()),
-            _ => Err(IsolationError::Unprepared),
+        let key = (launch.task, launch.epoch);
+        match launch.isolation.project.is_none() || self.containers.isolated().is_admitted(key) {
+            true => Ok(()),
+            false => Err(IsolationError::Unprepared),
         }
     }
 }

@@ -9,6 +9,7 @@ mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 use starling_runner::cgroup::{self, MissingController};
 use starling_runner::launch::Launch;
-use starling_runner::listening::{self, FIRST_EPHEMERAL_PORT};
+use starling_runner::listening;
 use starling_runner::paths;
 use starling_runner::project::{Project, ProjectLimits};
 use starling_runner::runner::Key;
@@ -36,6 +37,10 @@ const DIR: &str = "isolated";
 const TABLE_MARK: &str = "table";
 /// Interval between checks of the table, while there are isolated tasks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a released task is remembered.
+const RELEASED_TIMEOUT: Duration = Duration::from_secs(30);
+/// The kernel's default ephemeral range. The sockets of UDP clients would change the rules all the time.
+const CLIENT_PORTS: Range<u16> = 32_768..61_000;
 /// Maximum number of UDP sockets of a project that get rules.
 const MAX_UDP_SOCKETS: usize = 256;
 
@@ -98,8 +103,18 @@ struct Task {
 #[derive(Debug, Default)]
 struct State {
     tasks: BTreeMap<Key, Task>,
+    /// The tasks that were released recently. A check that is under way must still find them isolated.
+    released: BTreeMap<Key, (Task, Instant)>,
     /// The limits of each project, by its user.
     limits: BTreeMap<u32, ProjectLimits>,
+}
+
+impl State {
+    fn find(&self, key: Key) -> Option<&Task> {
+        self.tasks
+            .get(&key)
+            .or_else(|| Some(&self.released.get(&key)?.0))
+    }
 }
 
 /// The settings that the kernel has received from this daemon.
@@ -177,22 +192,26 @@ impl IsolatedTasks {
 
     /// The user of a task's project, if the task is isolated.
     pub fn project_user(&self, key: Key) -> Option<u32> {
-        self.state().tasks.get(&key).map(|task| task.user)
+        self.state().find(key).map(|task| task.user)
     }
 
     /// The user of an isolated process or virtual machine.
     pub fn process_user(&self, key: Key) -> Option<u32> {
         let state = self.state();
-        state
-            .tasks
-            .get(&key)
-            .filter(|it| it.is_process)
-            .map(|it| it.user)
+        state.find(key).filter(|it| it.is_process).map(|it| it.user)
     }
 
-    /// Changes the limits of the projects with these users.
-    pub fn set_limits(&self, limits: BTreeMap<u32, ProjectLimits>) {
-        self.state().limits.extend(limits);
+    /// Whether a task is registered and has not been released.
+    pub(crate) fn is_admitted(&self, key: Key) -> bool {
+        self.state().tasks.contains_key(&key)
+    }
+
+    /// Changes the limits of the projects, by their users. They are computed only if there are tasks.
+    pub fn set_limits(&self, limits: impl FnOnce() -> BTreeMap<u32, ProjectLimits>) {
+        let mut state = self.state();
+        if !state.tasks.is_empty() {
+            state.limits = limits();
+        }
     }
 
     /// Registers a task. For a process, also prepares its volumes and its rules.
@@ -296,22 +315,25 @@ impl IsolatedTasks {
         Ok(())
     }
 
-    /// Forgets the tasks that have exited, or that never started. Returns them.
-    pub(crate) fn release(&self, has_ended: impl Fn(&Key) -> bool) -> Vec<Key> {
+    /// Forgets the tasks that have exited, or that never started, and returns them. The flag marks processes.
+    pub(crate) fn release(&self, has_ended: impl Fn(&Key, bool) -> bool) -> Vec<Key> {
         let mut state = self.state();
-        let ended = state.tasks.extract_if(.., |key, _| has_ended(key));
-        let ended: Vec<Key> = ended.map(|(key, _)| key).collect();
-        for key in &ended {
+        let ended = state
+            .tasks
+            .extract_if(.., |key, task| has_ended(key, task.is_process));
+        let ended: Vec<(Key, Task)> = ended.collect();
+        let keys = ended.iter().map(|(key, _)| *key).collect();
+        for (key, task) in ended {
             // The next daemon removes a remaining file.
-            let _ = fs::remove_file(path(&self.dir, *key));
+            let _ = fs::remove_file(path(&self.dir, key));
+            state.released.insert(key, (task, Instant::now()));
             self.request_check();
         }
-        ended
+        keys
     }
 
-    /// Removes the table and the slices, after all tasks have stopped.
-    pub(crate) async fn clear(&self) {
-        self.release(|_| true);
+    /// Removes the rules and the slices of the released tasks, before the daemon exits.
+    pub(crate) async fn clean_up(&self) {
         if let Err(error) = self.check(&TaskPids::default()).await {
             tracing::warn!(%error, "cannot remove the firewall rules of isolated projects");
         }
@@ -349,7 +371,7 @@ impl IsolatedTasks {
             for (user, access) in &mut projects {
                 let is_published = |port| access.public.contains(&(Transport::Udp, port));
                 let own = sockets.iter().filter(|(of, at)| {
-                    of == user && at.port() < FIRST_EPHEMERAL_PORT && !is_published(at.port())
+                    of == user && !CLIENT_PORTS.contains(&at.port()) && !is_published(at.port())
                 });
                 let own: Vec<_> = own
                     .take(MAX_UDP_SOCKETS)
@@ -408,7 +430,10 @@ impl IsolatedTasks {
         let mut applied = self.applied.lock().await;
         let (mut slices, mut processes) = (BTreeMap::new(), BTreeMap::new());
         {
-            let state = self.state();
+            let mut state = self.state();
+            state
+                .released
+                .retain(|_, (_, since)| since.elapsed() < RELEASED_TIMEOUT);
             for (key, task) in &state.tasks {
                 let limits = state.limits.get(&task.user).copied();
                 slices.extend(task.slice.clone().map(|slice| (slice, limits)));
