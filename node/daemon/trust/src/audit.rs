@@ -3,6 +3,8 @@
 //! A thread appends the records without `fsync`, so a request never waits for the disk, and a power cut can lose the
 //! last seconds. Refusals have files of their own, so that a client without a credential cannot displace changes.
 
+mod refusals;
+
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -14,10 +16,14 @@ use starling_api::{ApiError, AuditQuery, AuditRecord, NodeRef, codes};
 use starling_local::trust::Published;
 use tokio::sync::{mpsc, oneshot};
 
+use refusals::{Refusals, is_refusal};
+
 /// Maximum number of records that wait for the disk. Further ones are only counted.
 const QUEUE: usize = 8192;
 /// Maximum length of a text in a record, in bytes.
 const MAX_TEXT: usize = 300;
+/// Maximum number of refusals in a result for which older changes are left out.
+const MAX_DISPLACING: usize = 100;
 /// The name of each series of records, and the size in bytes at which its file replaces the previous one.
 const CHANGES: (&str, u64) = ("changes", 8 << 20);
 const REFUSALS: (&str, u64) = ("refusals", 1 << 20);
@@ -57,6 +63,8 @@ impl Audit {
             me,
             changes,
             refusals,
+            merging: Refusals::default(),
+            is_failing: false,
             lost: Arc::clone(&lost),
             dates: dates.clone(),
         };
@@ -106,16 +114,29 @@ impl Audit {
     }
 }
 
-/// Sorts records by time, and retains the newest `limit`.
+/// Sorts records by time, and retains the newest `limit`. Only the newest refusals take the place of changes.
 pub(crate) fn keep_newest(records: &mut Vec<AuditRecord>, limit: u32) {
+    let limit = limit as usize;
     records.sort_by_key(|record| record.at_ms);
-    records.drain(..records.len().saturating_sub(limit as usize));
+    let refusals = records.iter().filter(|it| is_refusal(it)).count();
+    let allowed = limit
+        .saturating_sub(records.len() - refusals)
+        .max(MAX_DISPLACING);
+    let mut excess = refusals.saturating_sub(allowed);
+    records.retain(|record| {
+        let is_dropped = excess > 0 && is_refusal(record);
+        excess -= usize::from(is_dropped);
+        !is_dropped
+    });
+    records.drain(..records.len().saturating_sub(limit));
 }
 
 struct Writer {
     me: NodeRef,
     changes: Series,
     refusals: Series,
+    merging: Refusals,
+    is_failing: bool,
     /// Number of records that were not written and are not yet reported in the log.
     lost: Arc<AtomicU64>,
     dates: Published,
@@ -123,25 +144,40 @@ struct Writer {
 
 impl Writer {
     fn run(mut self, mut messages: mpsc::Receiver<Message>) {
-        let mut is_failing = false;
         while let Some(message) = messages.blocking_recv() {
             match message {
                 Message::Record(record) => {
-                    let written = self.report_lost().and_then(|()| self.write(*record));
-                    if let Err(error) = &written {
-                        self.lost.fetch_add(1, Ordering::Relaxed);
-                        if !is_failing {
-                            tracing::warn!(%error, "cannot write to the audit log");
-                        }
-                    }
-                    is_failing = written.is_err();
+                    let due = self.merging.add(*record);
+                    self.write_all(due);
                 }
                 Message::Read(query, sender) => {
+                    self.write_counts();
                     let _ = self.report_lost();
                     let _ = sender.send(self.read(&query));
                 }
-                Message::Flush(sender) => drop(sender.send(())),
+                Message::Flush(sender) => {
+                    self.write_counts();
+                    let _ = sender.send(());
+                }
             }
+        }
+    }
+
+    fn write_counts(&mut self) {
+        let counts = self.merging.take_counts();
+        self.write_all(counts);
+    }
+
+    fn write_all(&mut self, records: Vec<AuditRecord>) {
+        for record in records {
+            let written = self.report_lost().and_then(|()| self.write(record));
+            if let Err(error) = &written {
+                self.lost.fetch_add(1, Ordering::Relaxed);
+                if !self.is_failing {
+                    tracing::warn!(%error, "cannot write to the audit log");
+                }
+            }
+            self.is_failing = written.is_err();
         }
     }
 
@@ -161,9 +197,9 @@ impl Writer {
         record.node = self.me.clone();
         let mut line = serde_json::to_vec(&record)?;
         line.push(b'\n');
-        match record.result.as_str() {
-            codes::FORBIDDEN | codes::UNAUTHORIZED => self.refusals.append(&line),
-            _ => self.changes.append(&line),
+        match is_refusal(&record) {
+            true => self.refusals.append(&line),
+            false => self.changes.append(&line),
         }
     }
 
@@ -276,7 +312,8 @@ mod tests {
         let audit = open(dir.path());
         audit.record("alice", "stop job", "web", "ok");
         for number in 0..500 {
-            audit.record("-", "stop job", &number.to_string(), codes::UNAUTHORIZED);
+            let number = number.to_string();
+            audit.record(&number, "stop job", &number, codes::UNAUTHORIZED);
         }
         audit.record("-", "stop job", &"ü".repeat(9_000), codes::FORBIDDEN);
         let of_alice = objects(&audit, |query| query.user = Some("alice".into())).await;
@@ -296,6 +333,24 @@ mod tests {
             sizes.len() == 3 && sizes.iter().all(|size| *size <= 2_000),
             "{sizes:?}"
         );
+    }
+
+    #[test]
+    fn newer_refusals_displace_few_changes() {
+        let kept = |changes, refusals| {
+            let results = [("ok", changes), (codes::FORBIDDEN, refusals)].into_iter();
+            let records = results
+                .flat_map(|(result, count)| vec![AuditRecord::new("a", "b", "c", result); count]);
+            let mut records: Vec<_> = records.collect();
+            keep_newest(&mut records, 1_000);
+            (
+                records.iter().filter(|it| it.result == "ok").count(),
+                records.len(),
+            )
+        };
+        assert_eq!(kept(5, 5_000), (5, 1_000));
+        assert_eq!(kept(5_000, 5_000), (900, 1_000));
+        assert_eq!(kept(5_000, 5), (995, 1_000));
     }
 
     #[tokio::test]
