@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use serde_json::{Value, json};
-use starling_api::{Client, ClientError, DeployRequest, JobRequest, codes};
+use starling_api::{Client, ClientError, DeployRequest, JobRequest, JobState, codes};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::browser::Browser;
@@ -29,11 +29,11 @@ fn laptop(world: &World, line: &str) -> tokio::process::Command {
     command
 }
 
-async fn run(world: &World, line: &str) -> CommandResult {
+pub(crate) async fn run(world: &World, line: &str) -> CommandResult {
     finish(start(&mut laptop(world, line))).await
 }
 
-async fn add_context(world: &World, name: &str, line: &str) -> CommandResult {
+pub(crate) async fn add_context(world: &World, name: &str, line: &str) -> CommandResult {
     let mut command = laptop(world, &format!("context add {name}"));
     command
         .stdin(Stdio::piped())
@@ -62,6 +62,203 @@ fn is_forbidden<T: std::fmt::Debug>(result: Result<T, ClientError>, text: &str) 
     let error = result.unwrap_err();
     let is_forbidden = error.api().is_some_and(|it| it.code == codes::FORBIDDEN);
     assert!(is_forbidden && error.to_string().contains(text), "{error}");
+}
+
+/// Has the daemon apply a file, and returns the outcome.
+async fn apply(client: &Client, request: &DeployRequest) -> Result<(), ClientError> {
+    let mut progress = client.apply(request).await?;
+    while let Some(event) = progress.next().await {
+        event?;
+    }
+    Ok(())
+}
+
+async fn deployer(world: &World, flags: &str) -> (String, Client) {
+    let token = add_user(
+        world,
+        &format!("{flags} --role deployer --allow processes --token"),
+    )
+    .await;
+    let client = Client::tls(token.parse().unwrap(), None, |_| {});
+    (token, client)
+}
+
+#[tokio::test]
+async fn a_file_that_a_deployer_may_not_apply_changes_nothing() {
+    let world = world(1).await;
+    let (admin, (token, ci)) = (world.client(0), deployer(&world, "ci --project shop").await);
+    for project in ["shop", "bank"] {
+        admin
+            .submit(&job(json!({"project": project, "name": "old"})))
+            .await
+            .unwrap();
+    }
+    let toml = |keys: &str| {
+        format!(
+            "project = 'shop'\n[[job]]\nname = 'first'\ncommand = ['true']\n[[job]]\nname = 'last'\n{keys}"
+        )
+    };
+    let compose = "name: shop\nsecrets: {key: {content: x}}\nservices:\n  first: {image: a, secrets: [key]}\n  last: {image: a, privileged: true}";
+    let quota = "apiVersion: v1\nkind: ResourceQuota\nmetadata: {name: a, namespace: shop}\nspec: {hard: {cpu: 9}}";
+    for (text, reason) in [
+        (
+            compose.to_owned(),
+            "job last: the job needs the permission `privileged`",
+        ),
+        (toml("image = 'a'\nports = ['80:80']"), "--allow ports"),
+        (
+            toml("command = ['true']\nvolumes = ['bank_data']"),
+            "bank_data",
+        ),
+        (
+            toml("command = ['true']\nproject = 'bank'"),
+            "project `bank`",
+        ),
+        (quota.to_owned(), "changes a quota"),
+    ] {
+        let path = world.root().join("file");
+        std::fs::write(&path, &text).unwrap();
+        let mut request = DeployRequest::new(text);
+        request.prune = true;
+        is_forbidden(ci.plan(&request).await, reason);
+        is_forbidden(apply(&ci, &request).await, reason);
+        for command in ["plan", "apply"] {
+            let mut command = laptop(&world, &format!("{command} --prune -f {}", path.display()));
+            let error = finish(start(command.env("STARLING_API_TOKEN", &token)))
+                .await
+                .fails(1);
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+    let jobs = admin.jobs().await.unwrap().items;
+    let is_untouched =
+        |it: &starling_api::JobSummary| it.name == "old" && it.state == JobState::Active;
+    assert!(jobs.len() == 2 && jobs.iter().all(is_untouched), "{jobs:?}");
+    assert!(admin.secrets().await.unwrap().items.is_empty());
+    apply(&ci, &DeployRequest::new(toml("command = ['true']")))
+        .await
+        .unwrap();
+
+    // The daemon's child survives a file that is beyond the budget, so the error names the limit.
+    let bomb = format!(
+        "name: shop\nx-a: &a {}\nx-b: [{}]",
+        "x".repeat(100_000),
+        "*a,".repeat(9_000)
+    );
+    let error = ci
+        .plan(&DeployRequest::new(bomb + "\nservices: {}"))
+        .await
+        .unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .contains("file:3: the files are too large"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn a_host_belongs_to_one_project_unless_an_admin_shares_it() {
+    let world = world(1).await;
+    let admin = world.client(0);
+    let (_, shop) = deployer(&world, "shop --project shop --host *.example.org --host *").await;
+    let (_, bank) = deployer(&world, "bank --project bank --host *.example.org").await;
+    let (_, blog) = deployer(&world, "blog --project blog --host bank.example.org").await;
+    let publishing = |project: &str, name: &str, route: &str| {
+        job(
+            json!({"project": project, "name": name, "routes": [{"publish": format!("{route}=8080")}]}),
+        )
+    };
+    // No task of this job ever becomes ready.
+    bank.submit(&publishing("bank", "web", "bank.example.org"))
+        .await
+        .unwrap();
+    bank.submit(&publishing("bank", "users", "*.users.example.org/home"))
+        .await
+        .unwrap();
+    for route in [
+        "bank.example.org/login",
+        "BANK.Example.org",
+        "*.example.org/x",
+        "*/x",
+        "a.users.example.org",
+    ] {
+        is_forbidden(
+            shop.submit(&publishing("shop", "web", route)).await,
+            "project `bank` publishes",
+        );
+    }
+    let text = "project = 'shop'\nname = 'a'\ncommand = ['true']\nrestart = 'always'\npublish = 'bank.example.org/a=80'";
+    is_forbidden(
+        shop.plan(&DeployRequest::new(text)).await,
+        "--host bank.example.org",
+    );
+
+    // A host is free when its jobs have finished, and a stopped job cannot take it back.
+    let old = shop
+        .submit(&publishing("shop", "old", "old.example.org"))
+        .await
+        .unwrap()
+        .job;
+    is_forbidden(
+        bank.submit(&publishing("bank", "new", "old.example.org"))
+            .await,
+        "project `shop`",
+    );
+    shop.stop_job(&old).await.unwrap();
+    world.over(0, &old).await;
+    bank.submit(&publishing("bank", "new", "old.example.org"))
+        .await
+        .unwrap();
+    is_forbidden(shop.start_job(&old).await, "project `bank`");
+
+    blog.submit(&publishing("blog", "web", "bank.example.org/blog"))
+        .await
+        .unwrap();
+    admin
+        .submit(&publishing("shop", "web", "bank.example.org/shop"))
+        .await
+        .unwrap();
+    shop.submit(&publishing("shop", "cart", "bank.example.org/cart"))
+        .await
+        .unwrap();
+    bank.submit(&publishing("bank", "api", "bank.example.org/api"))
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn requests_without_a_credential_leave_the_changes_in_the_audit_log() {
+    let world = world(1).await;
+    add_user(&world, "ci --role viewer").await;
+    world.cli(0, &words("user rm ci")).await.ok();
+    let address = world.client(0).page().await.unwrap().address;
+    let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
+    let request = |n: u32| {
+        let last = if n == 1_099 {
+            "Connection: close\r\n"
+        } else {
+            ""
+        };
+        format!("POST /v1/jobs/j{n}/stop HTTP/1.1\r\nHost: localhost\r\n{last}\r\n")
+    };
+    let (requests, (mut input, mut output)) =
+        ((0..1_100).map(request).collect::<String>(), stream.split());
+    let mut sink = tokio::io::sink();
+    tokio::try_join!(
+        output.write_all(requests.as_bytes()),
+        tokio::io::copy(&mut input, &mut sink)
+    )
+    .unwrap();
+    let audit = world.cli(0, &["audit"]).await.ok();
+    assert!(
+        audit.contains("remove user") && audit.lines().count() < 50,
+        "{audit}"
+    );
+    assert!(
+        audit.contains("other requests") && audit.contains(" times)"),
+        "{audit}"
+    );
 }
 
 #[tokio::test]
@@ -170,13 +367,7 @@ async fn a_deployer_is_confined_to_its_project() {
     // The daemon applies a pasted file with the user's role.
     let mut request = DeployRequest::default();
     request.text = "name = 'pasted'\nproject = 'shop'\ncommand = ['true']\nuser = 'root'".into();
-    let mut progress = ci.apply(&request).await.unwrap();
-    let outcome = loop {
-        match progress.next().await.unwrap() {
-            Ok(_) => {}
-            Err(error) => break error.to_string(),
-        }
-    };
+    let outcome = apply(&ci, &request).await.unwrap_err().to_string();
     assert!(outcome.contains("--allow privileged"), "{outcome}");
 
     let mut command = laptop(&world, "stop shop/app");
@@ -189,7 +380,7 @@ async fn a_deployer_is_confined_to_its_project() {
             .lines()
             .any(|it| parts.iter().all(|part| it.contains(part)))
     };
-    assert!(has(["submit job", "shop/pasted", "forbidden"]), "{audit}");
+    assert!(has(["check jobs", "shop/pasted", "forbidden"]), "{audit}");
     assert!(has(["stop job", "shop/app", "ok"]), "{audit}");
     let secret = token.split(['_', ',']).nth(1).unwrap();
     let all = world.cli(0, &words("audit --json")).await.ok();

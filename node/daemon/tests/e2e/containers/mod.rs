@@ -4,6 +4,7 @@ mod cached_addresses;
 mod chaos;
 mod clients;
 mod compose;
+mod deployers;
 mod external_client;
 mod files;
 mod groups;
