@@ -27,7 +27,7 @@ pub use freeze::{FreezeError, Frozen};
 #[doc(hidden)]
 pub use projects::{IsolatedTasks, IsolationError, IsolationSupport};
 #[doc(hidden)]
-pub use starling_runner::listening::is_served_by;
+pub use starling_runner::listening::{listeners, senders};
 #[doc(hidden)]
 pub use starling_runner::project::{PROJECT_USERS, Project, ProjectLimits};
 pub use starling_runner::{

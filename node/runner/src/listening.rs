@@ -1,9 +1,11 @@
-//! Reads the listening TCP and UDP ports of a network namespace from `/proc`.
+//! Reads the TCP and UDP sockets of a network namespace from `/proc`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use starling_wire::Transport;
 
 /// The state codes of a listening TCP socket and of an unconnected UDP socket.
 const LISTENS: &str = "0A";
@@ -39,8 +41,8 @@ fn parse(text: &str, state: &str) -> BTreeSet<u16> {
     reachable.map(|it| it.address.port()).collect()
 }
 
-/// Whether a connection to a loopback port of this network namespace leads to a socket of this user, and to no other.
-pub fn is_served_by(user: u32, to: SocketAddr) -> bool {
+/// The users whose sockets in this network namespace accept TCP connections to an address.
+pub fn listeners(to: SocketAddr) -> BTreeSet<u32> {
     let listeners = |file| {
         let lines = File::open(file)
             .into_iter()
@@ -60,8 +62,30 @@ pub fn is_served_by(user: u32, to: SocketAddr) -> bool {
         let ip = at.ip().to_canonical();
         at.port() == to.port() && (ip.is_unspecified() || ip == to.ip())
     };
-    let users: BTreeSet<Option<u32>> = all.filter(|it| accepts(&it.0)).map(|it| it.1).collect();
-    users == BTreeSet::from([Some(user)])
+    all.filter(|it| accepts(&it.0))
+        .filter_map(|it| it.1)
+        .collect()
+}
+
+/// The users whose open sockets in this network namespace send from an address.
+pub fn senders(transport: Transport, from: SocketAddr) -> BTreeSet<u32> {
+    let text =
+        ["", "6"].map(|family| fs::read_to_string(format!("/proc/self/net/{transport}{family}")));
+    let sockets = text
+        .iter()
+        .flatten()
+        .flat_map(|it| it.lines())
+        .filter_map(Socket::parse);
+    let sends = |it: &Socket<'_>| {
+        let ip = it.address.ip().to_canonical();
+        it.address.port() == from.port()
+            && (ip == from.ip() || (ip.is_unspecified() && it.state == UNCONNECTED))
+    };
+    // A closed socket appears to be root's.
+    sockets
+        .filter(|it| it.is_open && sends(it))
+        .filter_map(|it| it.user)
+        .collect()
 }
 
 /// The unconnected UDP sockets of this network namespace, each with its user.
@@ -83,6 +107,7 @@ struct Socket<'a> {
     address: SocketAddr,
     state: &'a str,
     user: Option<u32>,
+    is_open: bool,
 }
 
 impl<'a> Socket<'a> {
@@ -93,6 +118,7 @@ impl<'a> Socket<'a> {
             address: (parse_address(address)?, u16::from_str_radix(port, 16).ok()?).into(),
             state: fields.nth(1)?,
             user: fields.nth(3).and_then(|it| it.parse().ok()),
+            is_open: fields.nth(1).is_some_and(|inode| inode != "0"),
         })
     }
 }
@@ -144,7 +170,7 @@ mod tests {
             rustix::process::geteuid().as_raw(),
             (Ipv4Addr::LOCALHOST, port).into(),
         );
-        assert!(is_served_by(me, to) && !is_served_by(me + 1, to));
+        assert_eq!(listeners(to), [me].into());
         let socket = std::net::UdpSocket::bind("0.0.0.0:0").expect("a port");
         let port = socket.local_addr().expect("an address").port();
         let open = read(std::process::id(), "udp", UNCONNECTED).expect("this machine has /proc");

@@ -106,6 +106,11 @@ impl TaskRules {
         })
     }
 
+    /// The ID of the default user of processes, unless they run as the daemon's user.
+    pub fn task_user(&self) -> Option<u32> {
+        Some(user_ids(self.user.as_ref()?).ok()?.0)
+    }
+
     /// The directories of process volumes.
     pub fn volumes(&self) -> VolumeDirs {
         self.volumes.clone()

@@ -139,6 +139,9 @@ pub(crate) async fn serve(proxy: Proxy, socket: UdpSocket) {
             None | Some(Err(mpsc::error::TrySendError::Closed(_))) => datagram,
             Some(Ok(()) | Err(mpsc::error::TrySendError::Full(_))) => continue,
         };
+        if !proxy.admits(Transport::Udp, from).await {
+            continue;
+        }
         let Some(permit) = proxy.directory.outbound().acquire() else {
             continue;
         };

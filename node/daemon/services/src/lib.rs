@@ -83,12 +83,14 @@ const INHERIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts service discovery. Returns the directory, the proxies for processes, the descriptors that survive a reload,
 /// and the future that keeps them up to date. With `for_machine`, programs that are not tasks can resolve names too.
+/// `task_user` is the default user of processes, unless that is the daemon's.
 pub fn begin(
     net: Arc<dyn Peers>,
     engine: Handle,
     executors: &Executors,
     data_dir: &Path,
     for_machine: bool,
+    task_user: Option<u32>,
 ) -> (
     Directory,
     ForProcesses,
@@ -98,7 +100,7 @@ pub fn begin(
     let (directory, watched) = Directory::new(net, engine, executors.network());
     let handover = Handover::inherit(std::io::stdin());
     proxy::resume(&handover, &directory);
-    let proxies = Proxies::new(directory.clone(), handover.clone(), data_dir);
+    let proxies = Proxies::new(directory.clone(), handover.clone(), data_dir, task_user);
     let networks = Networks::new(proxies.clone());
     let containers = executors.containers();
     containers.resolve_by(Arc::new(networks.clone()));

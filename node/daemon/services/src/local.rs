@@ -329,8 +329,7 @@ impl LocalEndpoints {
             channel.ok_or_else(|| format!("task {} has no port {}", key.0, port_id.1))?
         };
         let known = self.addresses().get(&(key, port_id)).copied();
-        // An isolated process may have left its port to another program.
-        let at = match known.filter(|_| self.isolated().process_user(key).is_none()) {
+        let at = match known.filter(|_| !channel.is_contested(&self.network)) {
             Some(at) => at,
             None => channel
                 .address(&self.network, key)

@@ -19,13 +19,16 @@ use crate::dns::{self, Lookup, Names};
 use crate::endpoint::{Service, ServiceQuery};
 use crate::namespace::Namespace;
 use crate::networks::{ZONE, of_task, records, strip_port};
-use crate::proxies::Proxies;
+use crate::proxies::{Proxies, Subnet};
 use crate::resolv_conf;
 use crate::segment::Segment;
 
 /// The host's address and prefix length in that network. The range is reserved for benchmarks, so it hides no real
 /// network.
-const ADDRESS: (Ipv4Addr, u8) = (Ipv4Addr::new(198, 19, 83, 1), 24);
+pub(crate) const SUBNET: Subnet = Subnet {
+    address: Ipv4Addr::new(198, 19, 83, 1),
+    prefix: 24,
+};
 /// Timeout for one `resolvectl` command.
 const RESOLVECTL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -37,7 +40,7 @@ pub(crate) async fn serve(proxies: Proxies) {
 }
 
 async fn answer(proxies: Proxies) -> Result<(), String> {
-    let (gateway, prefix) = ADDRESS;
+    let (gateway, prefix) = (SUBNET.address, SUBNET.prefix);
     let (namespace, interface) = Namespace::beside(gateway, prefix, proxies.handover()).await?;
     let network = SharedNetwork::new("", gateway, prefix);
     proxies.directory().follow();

@@ -42,14 +42,21 @@ pub(crate) struct Proxies {
     handover: Handover,
     /// The directory in which the service addresses of each network are saved.
     saved: Arc<Path>,
+    task_user: Option<u32>,
 }
 
 impl Proxies {
-    pub(crate) fn new(directory: Directory, handover: Handover, data_dir: &Path) -> Self {
+    pub(crate) fn new(
+        directory: Directory,
+        handover: Handover,
+        data_dir: &Path,
+        task_user: Option<u32>,
+    ) -> Self {
         Self {
             directory,
             handover,
             saved: data_dir.join("addresses").into(),
+            task_user,
         }
     }
 
@@ -78,6 +85,7 @@ impl Proxies {
             handover: self.handover.clone(),
             query,
             subnet,
+            task_user: self.task_user,
             port,
         }
     }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::net::sockopt;
+use starling_exec::senders;
 use starling_peer::caller::Caller;
+use starling_wire::Transport;
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
@@ -14,9 +16,10 @@ use tokio_util::io::InspectReader;
 
 use crate::connection::{Channel, Connection, Stream};
 use crate::directory::{BUFFER_SIZE, Directory};
-use crate::endpoint::ServiceQuery;
+use crate::endpoint::{Service, ServiceQuery};
 use crate::exchanges::{Sender, TurnCounter};
 use crate::handover::{Handover, Listener};
+use crate::machine;
 use crate::meters::{Counted, Purpose};
 use crate::proxies::Subnet;
 use crate::splice::{self, Relayed};
@@ -36,6 +39,8 @@ pub(crate) struct Proxy {
     pub(crate) query: ServiceQuery,
     /// The subnet from which clients may connect.
     pub(crate) subnet: Subnet,
+    /// The user of the processes whose projects are not isolated, unless it is root.
+    pub(crate) task_user: Option<u32>,
     /// The task's port. 0 selects its first port.
     pub(crate) port: u16,
 }
@@ -62,9 +67,34 @@ impl Proxy {
                 let connection = Arc::clone(&proxy);
                 proxy.handover.spawn(async move {
                     let _permit = permit;
-                    connection.forward(caller, from).await;
+                    if connection.admits(Transport::Tcp, from).await {
+                        connection.forward(caller, from).await;
+                    }
                 });
             }
+        })
+    }
+
+    /// Whether a client in the subnet may use the service. By its name on the host, an isolated project is reached only
+    /// by the machine's own programs: not by tasks, and not by containers, whose packets the machine forwards.
+    pub(crate) async fn admits(&self, transport: Transport, from: SocketAddr) -> bool {
+        let Service::Job { project, .. } = &self.query.service else {
+            return true;
+        };
+        let is_isolated = || {
+            self.directory
+                .engine()
+                .roster()
+                .borrow()
+                .project_user(project)
+                .is_some()
+        };
+        if self.subnet != machine::SUBNET || !is_isolated() {
+            return true;
+        }
+        let users = tokio::task::spawn_blocking(move || senders(transport, from)).await;
+        users.is_ok_and(|users| {
+            !users.is_empty() && self.task_user.is_none_or(|it| !users.contains(&it))
         })
     }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use starling_exec::{TaskNetwork, is_served_by};
+use starling_exec::{PROJECT_USERS, TaskNetwork, listeners};
 use starling_peer::caller::{Caller, header};
 use starling_wire::{Epoch, JobSpec, TaskId, Transport};
 use tokio::io::AsyncWriteExt as _;
@@ -19,7 +19,7 @@ pub enum PortError {
     /// The task has a dynamic port, but is not running.
     #[error("the task has no dynamic port, because it has not started or has exited")]
     NotAssigned,
-    /// The task is isolated, and its user does not listen at the port.
+    /// The task is isolated and its user does not listen at the port, or another isolated project does.
     #[error("no process of the task's project listens at {0}")]
     NotOwned(SocketAddr),
 }
@@ -116,16 +116,26 @@ impl Port {
             return Self::inside(port, false).resolve(network, key).await;
         }
         let at = self.resolve(network, key).await?;
-        if let Some(user) = isolated
-            .process_user(key)
-            .filter(|_| self.transport == Transport::Tcp)
-        {
-            let is_own = tokio::task::spawn_blocking(move || is_served_by(user, at)).await;
-            if !is_own.unwrap_or(false) {
+        if self.is_contested(network) {
+            let users = tokio::task::spawn_blocking(move || listeners(at)).await;
+            let is_own = users.is_ok_and(|users| match isolated.process_user(key) {
+                Some(user) => users == [user].into(),
+                None => users.range(PROJECT_USERS).next().is_none(),
+            });
+            if !is_own {
                 return Err(PortError::NotOwned(at));
             }
         }
         Ok(at)
+    }
+
+    /// Whether the port's listener must be checked for each connection. A job can name any port of the node, and the
+    /// firewall lets the daemon pass.
+    pub(crate) fn is_contested(self, network: &TaskNetwork) -> bool {
+        let is_on_node = self.forwarded.is_none() && !matches!(self.at, At::Inside(_));
+        is_on_node
+            && self.transport == Transport::Tcp
+            && network.containers.isolated().has_processes()
     }
 
     async fn resolve(

@@ -102,6 +102,7 @@ pub(super) async fn run(
         &executor,
         data.path(),
         args.host_names,
+        rules.task_user(),
     );
     directory.impair_by(Arc::new(faults.clone()));
     let audit = Audit::open(

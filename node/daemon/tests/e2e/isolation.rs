@@ -356,6 +356,21 @@ pub(crate) async fn check_names_and_progress(site: Site) {
         })
         .await;
     }
+    let address = async |name, port| {
+        format!(
+            "{} {port}",
+            site.on(0, &format!("echo {}", look_up(name)))
+                .await
+                .ok()
+                .trim()
+        )
+    };
+    if site.image.is_none() {
+        site.reaches("lab/db", &address("db", 5004).await, "db")
+            .await;
+    }
+    let connect = format!("nc -w 3 {} </dev/null", address("nas.shop", 5001).await);
+    assert_eq!(site.exec("lab/db", &connect).await.out, "");
     for name in ["nas", "vault.bank"] {
         assert_eq!(
             site.on(0, &format!("echo {}", look_up(name)))
@@ -376,6 +391,23 @@ pub(crate) async fn check_names_and_progress(site: Site) {
         site.start("lab/foreign", "", json!({"progress": metric(7000)}))
             .await;
     }
+    if site.image.is_none() {
+        // Neither may the daemon lead another project to a port of an isolated one.
+        site.start(
+            "shop/private",
+            "nc -ll -p 7002 -e touch reached &",
+            json!({}),
+        )
+        .await;
+        site.prints(
+            "shop/private",
+            "nc 127.0.0.1 7002 </dev/null; ls; rm reached",
+            "reached",
+        )
+        .await;
+        site.start("lab/foreign", "", json!({"progress": metric(7002)}))
+            .await;
+    }
     // This progress takes two readings, in whose rounds the others are due too.
     let counts = "cd /tmp; busybox httpd -p 7001; n=0; while sleep 0.2; do n=$((n + 1)); echo done $n >m; done";
     site.start("shop/own", counts, json!({"progress": metric(7001)}))
@@ -384,6 +416,9 @@ pub(crate) async fn check_names_and_progress(site: Site) {
         .job_when(0, "shop/own", |job| job.tasks[0].progress.is_some())
         .await;
     assert_eq!(connections.load(Ordering::Relaxed), 0);
+    if site.image.is_none() {
+        assert_eq!(site.exec("shop/private", "ls").await.ok(), "");
+    }
     site.end().await;
 }
 

@@ -110,6 +110,10 @@ struct State {
 }
 
 impl State {
+    fn is_empty(&self) -> bool {
+        self.tasks.is_empty() && self.released.is_empty()
+    }
+
     fn find(&self, key: Key) -> Option<&Task> {
         self.tasks
             .get(&key)
@@ -199,6 +203,17 @@ impl IsolatedTasks {
     pub fn process_user(&self, key: Key) -> Option<u32> {
         let state = self.state();
         state.find(key).filter(|it| it.is_process).map(|it| it.user)
+    }
+
+    /// Whether the node has isolated processes, or has had some recently.
+    pub fn has_processes(&self) -> bool {
+        let state = self.state();
+        let released = state.released.values().map(|(task, _)| task);
+        state
+            .tasks
+            .values()
+            .chain(released)
+            .any(|task| task.is_process)
     }
 
     /// Whether a task is registered and has not been released.
@@ -481,7 +496,7 @@ async fn maintain(tasks: Weak<IsolatedTasks>, pids: TaskPids, mut woken: mpsc::R
         if let Some(error) = problem.as_ref().filter(|_| problem != logged) {
             tracing::error!(error, "cannot update the isolation of running tasks");
         }
-        let is_idle = problem.is_none() && tasks.state().tasks.is_empty();
+        let is_idle = problem.is_none() && tasks.state().is_empty();
         logged = problem;
         drop(tasks);
         if is_idle {

@@ -75,7 +75,8 @@ fn probe_processes() -> Result<(), IsolationError> {
 fn covers_projects(map: &str) -> bool {
     map.lines().any(|line| {
         let numbers: Vec<u64> = line.split_whitespace().flat_map(str::parse).collect();
-        matches!(numbers[..], [first, _, count] if first <= PROJECT_USERS.start.into() && first + count >= PROJECT_USERS.end.into())
+        let (start, end) = (PROJECT_USERS.start.into(), PROJECT_USERS.end.into());
+        matches!(numbers[..], [first, _, count] if first <= start && first + count >= end)
     })
 }
 
