@@ -250,8 +250,11 @@ mod tests {
     #[test]
     fn variables_contain_deterministic_loopback_addresses() {
         let variable = |it: Named| (it.variable(), it.address(None).to_string());
-        let variables =
-            |services: &[&str]| Named::all(&job(services)).map(variable).collect::<Vec<_>>();
+        let variables = |services: &[&str]| {
+            Named::all(&job(services), None)
+                .map(variable)
+                .collect::<Vec<_>>()
+        };
         let [db, other, port] = &variables(&["db", "zoo/web-front", "db:5432"])[..] else {
             panic!("three were named");
         };
@@ -260,6 +263,8 @@ mod tests {
         assert_eq!(port.0, db.0);
         assert_ne!(port.1, db.1);
         assert_eq!(variables(&["shop/db"])[0], *db);
+        let isolated = Named::new(&job(&[]), "db", Some(7));
+        assert_ne!(variable(isolated).1, db.1);
         let address: SocketAddrV4 = db.1.parse().unwrap();
         assert!(address.ip().is_loopback() && address.ip().octets()[1] >= 128);
     }
@@ -271,6 +276,7 @@ mod tests {
                 project,
                 name,
                 port,
+                ..
             } = Named::new(&job(&[]), text, None);
             format!("{project} {name} {port}")
         };
