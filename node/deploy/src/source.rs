@@ -94,7 +94,7 @@ impl Source {
             wanted: DesiredJobs::default(),
             projects: BTreeSet::new(),
             pasted: asked.pasted,
-            has_manifests: yaml.iter().any(|it| kube::is_manifest(&it.text)),
+            has_manifests: kube::has_manifest(yaml.iter().map(|it| &*it.text)),
             job_files: Vec::new(),
         };
         let is_compose = toml.is_empty() && !source.has_manifests;

@@ -1,4 +1,4 @@
-//! Limits the TCP connections of each client address. A connection that has presented no credential gives way to a
+//! Limits the TCP connections of each client address. A connection that has presented no credential is closed for a
 //! newer one, so idle connections cannot keep a user out, not even one behind the same address.
 
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ impl Clients {
                 own.evict()?
             }
             _ if total >= MAX_TOTAL => {
-                // Of the addresses with the most, the one with the oldest connection gives way.
+                // Of the addresses with the most, the one with the oldest connection loses it.
                 let rank = |it: &&mut Connections| {
                     (it.anonymous.len(), it.anonymous.keys().next().map(|id| !id))
                 };

@@ -80,7 +80,9 @@ pub fn parse_within(file: &str, text: &str, budget: &Budget) -> Result<JobFile, 
     let jobs = if in_tables {
         toml::from_str::<Several>(text).map(|mut several| {
             for job in &mut several.job {
-                if job.project.is_none() && budget.take_copy(&several.project) {
+                if job.project.is_none()
+                    && budget.take(several.project.as_ref().map_or(0, String::len))
+                {
                     job.project.clone_from(&several.project);
                 }
             }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use starling_api::ApiError;
 use starling_spec::JobSpec;
+use starling_spec::after::MAX_AFTER;
 use starling_spec::pipeline::{Input, Pipeline};
 
 use crate::from_spec_error;
@@ -15,7 +16,8 @@ type Keys = (Vec<String>, BTreeMap<String, String>);
 pub(crate) fn apply(spec: &mut JobSpec, (inputs, jobs): Keys) -> Result<(), ApiError> {
     for text in inputs {
         let input: Input = text.parse().map_err(from_spec_error)?;
-        if !spec.after.contains(&input.after()) {
+        // A longer list is refused, so it need not be searched.
+        if spec.after.len() > MAX_AFTER || !spec.after.contains(&input.after()) {
             spec.after.push(input.after());
         }
         spec.pipeline.inputs.push(input);

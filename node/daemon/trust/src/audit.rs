@@ -22,7 +22,7 @@ use refusals::{Refusals, is_refusal};
 const QUEUE: usize = 8192;
 /// Maximum length of a text in a record, in bytes.
 const MAX_TEXT: usize = 300;
-/// Maximum number of refusals in a result for which older changes are left out.
+/// Maximum number of refusals in a result that displace older changes.
 const MAX_DISPLACING: usize = 100;
 /// The name of each series of records, and the size in bytes at which its file replaces the previous one.
 const CHANGES: (&str, u64) = ("changes", 8 << 20);

@@ -38,7 +38,9 @@ pub(crate) fn measure(files: &Files) -> Cost {
     let paths = [directory.path().join(files[0].0)];
     let mut ballast = BALLAST.lock().unwrap_or_else(PoisonError::into_inner);
     ballast.push(Vec::with_capacity(
-        ALLOCATOR.max_allocated() - ALLOCATOR.allocated(),
+        ALLOCATOR
+            .max_allocated()
+            .saturating_sub(ALLOCATOR.allocated()),
     ));
     let (level, total, start) = (
         ALLOCATOR.allocated(),
@@ -249,6 +251,11 @@ pub(crate) fn excessive() -> Vec<(&'static str, Files, &'static str)> {
             "punctuation",
         ),
         (
+            "deep lists",
+            yaml(format!("{}{}", "[".repeat(250), "a,".repeat(400_000))),
+            "nested too deeply",
+        ),
+        (
             "repaired indentation",
             yaml(format!("{:200}a: [\n{}]", "", "a\n".repeat(1_000_000))),
             SIZE,
@@ -395,6 +402,11 @@ pub(crate) fn excessive() -> Vec<(&'static str, Files, &'static str)> {
             "TOML keys",
             toml(each(20_000, &format!("k@{} = 1\n", ".a".repeat(60)))),
             SIZE,
+        ),
+        (
+            "TOML inputs",
+            toml(format!("image = 'a'\ninputs = [{}]", each(50_000, "'a@',"))),
+            "too many dependencies",
         ),
         (
             "TOML project",

@@ -20,6 +20,9 @@ const REPEAT_STEPS: usize = 500;
 
 /// Applies the daemon's validation here, where the line is known.
 pub(super) fn validate(service: &mut Service<'_>, problems: &mut Problems) {
+    if !problems.budget.holds() {
+        return;
+    }
     let mut job = match checkable(&mut service.job) {
         Ok(job) => job,
         Err(text) => {

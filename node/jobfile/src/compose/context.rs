@@ -205,12 +205,12 @@ impl<'a> FileContext<'a> {
             Value::Null => Value::Null,
             Value::Scalar(text) => {
                 let filled = self.fill(node.line, text, problems);
+                self.budget.take_at(node.line, text.len() + filled.len())?;
                 // Commands and lists in labels become one string for each word.
                 let words = filled
                     .split([' ', ',', '\t', '\n'])
                     .filter(|word| !word.is_empty());
-                self.budget
-                    .take_at(node.line, text.len() + filled.len() + VALUE * words.count())?;
+                self.budget.take_at(node.line, VALUE * words.count())?;
                 Value::Scalar(filled)
             }
             Value::List(list) => {

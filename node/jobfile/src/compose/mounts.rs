@@ -71,7 +71,7 @@ pub(super) fn mount(
         // A mount repeats the name and the options of its volume.
         problems
             .budget
-            .take(job.volumes[before..].iter().map(String::len).sum());
+            .take(job.volumes[before..].iter().map(String::capacity).sum());
     }
     local
 }

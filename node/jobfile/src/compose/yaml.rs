@@ -198,6 +198,10 @@ pub(crate) fn first_documents(
         );
         return Err(Fault::new(1, text));
     }
+    // The parser's time for each token grows with the depth, and it may read all of them before it returns one.
+    if let Some(line) = indent::line_deeper_than(text, MAX_DEPTH) {
+        return Err(too_deep(line));
+    }
     let parsed = match parse(text, count, budget) {
         // The parser has no typed error kinds.
         Err(Problem::Scan(error)) if error.info().starts_with("invalid indentation") => {

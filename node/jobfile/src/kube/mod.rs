@@ -45,7 +45,23 @@ pub use services::NETWORK;
 
 /// Whether a file's first document is a Kubernetes manifest. A file with a syntax error is judged by its lines.
 pub fn is_manifest(text: &str) -> bool {
-    let Ok(documents) = yaml::first_documents(text, 1, &Budget::default()) else {
+    has_manifest([text])
+}
+
+/// Whether any of several files [is a manifest](is_manifest).
+pub fn has_manifest<'a>(texts: impl IntoIterator<Item = &'a str>) -> bool {
+    let budget = Budget::default();
+    texts
+        .into_iter()
+        .any(|text| starts_with_object(text, &budget))
+}
+
+fn starts_with_object(text: &str, budget: &Budget) -> bool {
+    // This saves most Compose files a second parse.
+    if !text.contains("apiVersion") {
+        return false;
+    }
+    let Ok(documents) = yaml::first_documents(text, 1, budget) else {
         return ["apiVersion:", "kind:"]
             .iter()
             .all(|key| text.lines().any(|line| line.starts_with(key)));

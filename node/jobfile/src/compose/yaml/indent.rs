@@ -9,28 +9,26 @@ const MAX_INDENT: usize = 256;
 /// Returns the text with those lines indented. `None` if there is none, or the budget is exceeded.
 pub(super) fn repaired(text: &str, budget: &Budget) -> Option<String> {
     let (mut lexer, mut repaired) = (Lexer::default(), String::new());
+    let spaces = " ".repeat(MAX_INDENT);
     for line in text.split_inclusive('\n') {
-        let indent = line.bytes().take_while(|byte| *byte == b' ').count();
-        let is_marker = (line.starts_with("---") || line.starts_with("..."))
-            && is_blank(line.as_bytes().get(3));
-        let mut missing = 0;
-        if is_marker {
-            lexer = Lexer::default();
-            lexer.scan(line.as_bytes(), 3);
-        } else if lexer.is_enclosed() {
-            missing = (lexer.block + 1).min(MAX_INDENT).saturating_sub(indent);
-            lexer.scan(line.as_bytes(), indent);
-        } else if !(lexer.is_in_scalar && (indent >= lexer.block || line.trim_ascii().is_empty())) {
-            lexer.is_in_scalar = false;
-            lexer.scan(line.as_bytes(), indent);
-        }
+        let missing = lexer.line(line);
         if !budget.take(2 * (missing + line.len())) {
             return None;
         }
-        repaired.extend(std::iter::repeat_n(' ', missing));
+        repaired.push_str(&spaces[..missing]);
         repaired.push_str(line);
     }
     (repaired.len() > text.len()).then_some(repaired)
+}
+
+/// Returns the first line on which brackets are nested more than `limit` deep.
+pub(super) fn line_deeper_than(text: &str, limit: usize) -> Option<usize> {
+    let mut lexer = Lexer::default();
+    let at = text.split_inclusive('\n').position(|line| {
+        lexer.line(line);
+        lexer.deepest > limit
+    });
+    at.map(|at| at + 1)
 }
 
 fn is_blank(byte: Option<&u8>) -> bool {
@@ -45,6 +43,8 @@ struct Lexer {
     /// Whether the lines of that value continue a block scalar or a plain scalar.
     is_in_scalar: bool,
     brackets: usize,
+    /// The maximum of `brackets` in the current document.
+    deepest: usize,
     quote: Option<u8>,
     /// Whether a plain scalar has started since the last indicator.
     is_plain: bool,
@@ -53,6 +53,25 @@ struct Lexer {
 impl Lexer {
     const fn is_enclosed(&self) -> bool {
         self.brackets > 0 || self.quote.is_some()
+    }
+
+    /// Reads a line, and returns the indentation that it lacks.
+    fn line(&mut self, line: &str) -> usize {
+        let indent = line.bytes().take_while(|byte| *byte == b' ').count();
+        let is_marker = (line.starts_with("---") || line.starts_with("..."))
+            && is_blank(line.as_bytes().get(3));
+        let mut missing = 0;
+        if is_marker {
+            *self = Self::default();
+            self.scan(line.as_bytes(), 3);
+        } else if self.is_enclosed() {
+            missing = (self.block + 1).min(MAX_INDENT).saturating_sub(indent);
+            self.scan(line.as_bytes(), indent);
+        } else if !(self.is_in_scalar && (indent >= self.block || line.trim_ascii().is_empty())) {
+            self.is_in_scalar = false;
+            self.scan(line.as_bytes(), indent);
+        }
+        missing
     }
 
     fn scan(&mut self, line: &[u8], mut at: usize) {
@@ -94,6 +113,7 @@ impl Lexer {
                 _ => self.is_plain = true,
             }
             start.get_or_insert(column);
+            self.deepest = self.deepest.max(self.brackets);
         }
         self.is_in_scalar = self.is_plain && !self.is_enclosed();
     }
