@@ -10,7 +10,8 @@ use tokio::io::AsyncWriteExt;
 
 use crate::containers::running::in_container;
 use crate::containers::runtime::Runtime;
-use crate::world::{SOON, World, finish, starling, until};
+use crate::sharing::words;
+use crate::world::{SOON, World, finish, starling, start, until, until_true};
 
 #[tokio::test]
 async fn a_command_runs_where_the_task_runs() {
@@ -113,6 +114,82 @@ async fn at_a_terminal(world: &World, task: &str) {
     let late = client.exec_input(&session, &input("x")).await;
     let is_finished = |error: &ClientError| matches!(error, ClientError::Refused(error) if error.code == codes::ALREADY_FINISHED);
     assert!(late.as_ref().is_err_and(is_finished), "{late:?}");
+}
+
+/// Runs a command of the project `shop` as a user, checks who sees it, and removes the user.
+async fn a_user_runs_a_command(world: &World, job: JobRequest) {
+    let job = JobRequest {
+        project: Some("shop".into()),
+        name: Some("app".into()),
+        constraints: vec!["name=node-1".into()],
+        grace: Some("0s".into()),
+        ..job
+    };
+    let id = world.client(0).submit(&job).await.unwrap().job;
+    world
+        .job_when(0, &id, |job| job.tasks[0].state == TaskState::Running)
+        .await;
+    let mut tokens = Vec::new();
+    for flags in [
+        "own --role deployer --project shop --allow processes",
+        "foreign --role deployer --project blog",
+        "viewer --role viewer",
+    ] {
+        let line = format!("user add {flags} --token");
+        tokens.push(world.cli(0, &words(&line)).await.ok().trim().to_owned());
+    }
+    let as_user =
+        |token: &str, args: &[&str]| start(starling(args).env("STARLING_API_TOKEN", token));
+    // The duration identifies the command's processes on this machine.
+    let duration = format!("9{}{}", std::process::id(), u8::from(job.image.is_some()));
+    let sleepers = || {
+        let lines = std::fs::read_dir("/proc").unwrap().flatten();
+        let lines = lines.filter_map(|it| std::fs::read(it.path().join("cmdline")).ok());
+        lines
+            .filter(|it| *it == format!("sleep\0{duration}\0").as_bytes())
+            .count()
+    };
+    let script =
+        format!("(sleep {duration} &); setsid sleep {duration} & sleep {duration}; : --password=X");
+    let command = as_user(&tokens[0], &["exec", "shop/app", "--", "sh", "-c", &script]);
+    until_true("the command runs", SOON, || sleepers() == 3).await;
+    for (token, sees) in tokens.iter().zip([true, false, false]) {
+        for args in ["events --json", "events --since 1h --job shop/app"] {
+            let events = finish(as_user(token, &words(args))).await.ok();
+            assert!(
+                events.contains("in task shop/app.0, requested through"),
+                "{events}"
+            );
+            assert_eq!(events.contains("--password"), sees, "{events}");
+        }
+    }
+    world.cli(0, &words("user rm own")).await.ok();
+    assert_ne!(finish(command).await.code, 0);
+    until_true("the command ends", SOON, || sleepers() == 0).await;
+    world.cli(0, &["stop", &id]).await.ok();
+    world.over(0, &id).await;
+}
+
+#[tokio::test]
+async fn a_command_is_hidden_from_other_projects_and_ends_with_its_user() {
+    let world = World::with(2, &words("--api 127.0.0.1:0")).await;
+    let job = JobRequest {
+        command: vec!["sleep".into(), "1000".into()],
+        count: 1,
+        ..JobRequest::default()
+    };
+    a_user_runs_a_command(&world, job).await;
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_command_in_a_container_is_hidden_from_other_projects_and_ends_with_its_user() {
+    let Some(runtime) = Runtime::get() else {
+        return;
+    };
+    let world = World::with(2, &words("--api 127.0.0.1:0")).await;
+    a_user_runs_a_command(&world, in_container(&runtime, "exec sleep 1000")).await;
+    runtime.end(world).await;
 }
 
 #[tokio::test]

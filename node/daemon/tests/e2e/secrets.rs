@@ -244,6 +244,69 @@ async fn a_lost_holder_is_replaced_and_learns_of_a_removal_when_it_returns() {
 }
 
 #[tokio::test]
+async fn a_service_fails_over_without_its_admin_and_the_recovery_key_restores_all_secrets() {
+    let (mut world, dir) = (World::of(1).await, temp_dir());
+    let set = format!(
+        "for name in db unused gone; do printf {VALUE} | starling secret set $name; done
+        starling run --name app --restart always --secret db,env=DB -- sh -c 'echo got $DB $$ | tr a-z A-Z; exec sleep 1000'"
+    );
+    script(&world, 0, dir.path(), &set).await;
+    let first = line(&world, 0, "app", ("GOT ", "")).await;
+    let token = world.cli(0, &["token", "--role=worker"]).await.ok();
+    world
+        .fleet
+        .add_with_token(token.trim().to_owned())
+        .await
+        .unwrap();
+    world.formed(2).await;
+    let status = world.cli(0, &["status", "--json"]).await.out;
+    assert!(
+        status.contains("no backup can restore them: db, gone, unused"),
+        "{status}"
+    );
+    let change = "starling recovery-key >key; starling secret rm gone; printf new | starling secret set db 2>&1";
+    let output = script(&world, 0, dir.path(), change).await;
+    assert!(output.contains("also after `restart`: app;"), "{output}");
+    until(
+        "the snapshot for `whatif` has the standby",
+        SOON,
+        async || {
+            let snapshot = world.client(0).snapshot().await.unwrap();
+            let needs = snapshot.jobs[0].needs.clone().unwrap();
+            let has_standby = needs
+                .secret_holders
+                .iter()
+                .flatten()
+                .any(|it| it == &["node-0", "node-1"]);
+            has_standby
+                .then_some(())
+                .ok_or_else(|| format!("{needs:?}"))
+        },
+    )
+    .await;
+    assert_found_nowhere(&world, VALUE, &["app"]).await;
+
+    world.fleet.kill(0, true);
+    let second = line(&world, 1, "app", ("GOT ", &first)).await;
+    assert!(second.starts_with(&VALUE.to_uppercase()), "{second}");
+    let recover = "starling trust grant node-1 --role admin --recovery-key key
+        starling expel node-0 --recovery-key key 2>&1
+        starling run --wait --secret db,env=A --secret unused,env=B -- sh -c 'echo $A $B | tr a-z A-Z'";
+    let output = script(&world, 1, dir.path(), recover).await;
+    let values = format!("new {VALUE}").to_uppercase();
+    for part in [
+        "restored 2 secrets",
+        "secret unused (1-",
+        "possibly all secrets",
+        &values,
+    ] {
+        assert!(output.contains(part), "{output}");
+    }
+    world.cli(1, &["stop", "app"]).await.ok();
+    world.end().await;
+}
+
+#[tokio::test]
 async fn a_worker_gets_a_secret_only_with_granted_labels_and_expel_names_it() {
     let (mut world, dir) = (World::of(1).await, temp_dir());
     let set = format!("for name in db unused; do printf {VALUE} | starling secret set $name; done");
@@ -267,11 +330,14 @@ async fn a_worker_gets_a_secret_only_with_granted_labels_and_expel_names_it() {
         "-c",
         show,
     ];
-    let refused = world.cli(0, &run).await;
-    assert!(
-        refused.err.contains("no granted label meets"),
-        "{refused:?}"
-    );
+    let waiting = world.submit(0, &run[2..]).await;
+    until("`why` names the missing grant", SOON, async || {
+        let why = world.cli(0, &["why", &format!("{waiting}.0")]).await;
+        let is_named = why.out.contains("trust grant");
+        is_named.then_some(()).ok_or_else(|| format!("{why:?}"))
+    })
+    .await;
+    assert!(files(&world.member(1).dir.join("secrets")).is_empty());
     assert!(
         world
             .cli(1, &["secret", "ls"])

@@ -8,7 +8,7 @@ use crate::secrets::{assert_found_nowhere, script};
 use crate::world::{SOON, World, temp_dir, until};
 
 #[tokio::test]
-async fn a_tls_secret_is_served_for_its_project_and_replaced_without_a_restart() {
+async fn a_tls_secret_is_served_for_its_project_and_replaced_and_ends_with_the_grant() {
     let (mut world, dir) = (World::of(1).await, temp_dir());
     let flags = [
         "--ingress",
@@ -62,6 +62,36 @@ async fn a_tls_secret_is_served_for_its_project_and_replaced_without_a_restart()
             .await
             .is_err()
     );
+    let stored = world.member(1).dir.join("secrets/certificates");
+    assert_eq!(std::fs::read_dir(&stored).unwrap().count(), 1);
+    world
+        .cli(0, &["trust", "grant", "node-1", "--no-labels"])
+        .await
+        .ok();
+    until(
+        "the worker has no key without the grant",
+        SOON,
+        async || {
+            let status = world.cli(0, &["status", "--json"]).await.out;
+            let is_gone = status.contains("the ingress on node-1 cannot serve")
+                && std::fs::read_dir(&stored).unwrap().count() == 0
+                && ask_securely(secure, &trusted, "shop.example.com", "/")
+                    .await
+                    .is_err();
+            is_gone.then_some(()).ok_or(status)
+        },
+    )
+    .await;
+    world
+        .cli(0, &["trust", "grant", "node-1", "--label=ingress"])
+        .await
+        .ok();
+    until(
+        "the ingress serves the certificate again",
+        SOON,
+        async || ask_securely(secure, &trusted, "shop.example.com", "/").await,
+    )
+    .await;
     for project in ["blog", "shop"] {
         world.cli(0, &["down", project]).await.ok();
     }
