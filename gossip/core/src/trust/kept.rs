@@ -88,20 +88,29 @@ pub(super) fn settle(
         verdict: plain.clone(),
         voided: BTreeSet::new(),
     };
-    let mut open = applied.clone();
+    let (mut released, mut pinned) = (BTreeSet::new(), BTreeSet::new());
     for round in 1..=MAX_ROUNDS {
-        settled.keep_void(graph, &open);
-        // A decision is judged with the restrictions in force, so that an expelled node cannot confirm itself.
-        let kept = settled.exceptions.kept.iter();
-        let decided: Vec<_> = kept
-            .filter(|at| is_decided(graph, &settled.verdict.status, **at))
-            .collect();
-        if decided.is_empty() || round == MAX_ROUNDS {
-            break;
+        if round == MAX_ROUNDS {
+            released.clear();
         }
-        open.retain(|at| !decided.contains(&at));
         settled.exceptions.kept.clear();
         settled.verdict = plain.clone();
+        settled.keep_void(graph, &(applied - &released));
+        // A decision is judged with the restrictions in force, so that an expelled node cannot confirm itself. It must
+        // also remain valid without them.
+        let status = &settled.verdict.status;
+        let is_open = |at: &usize| status[*at] != Status::Valid && !is_decided(graph, status, *at);
+        let undone: Vec<usize> = released.extract_if(.., is_open).collect();
+        let kept = settled.exceptions.kept.difference(&pinned);
+        let decided: Vec<usize> = kept
+            .copied()
+            .filter(|at| is_decided(graph, status, *at))
+            .collect();
+        if decided.is_empty() && undone.is_empty() {
+            break;
+        }
+        pinned.extend(undone);
+        released.extend(decided);
     }
     settled
 }

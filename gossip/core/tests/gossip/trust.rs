@@ -1,5 +1,8 @@
 //! The membership log: its rules, its bounds, and merging in any order.
 
+mod expiry;
+mod removals;
+
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -179,8 +182,12 @@ fn an_expulsion_keeps_only_the_entries_that_it_knew() {
     );
     let unseen = with(&with(&known, B, admit(Y, TOKEN)), Y, expel(C));
     let expelled = with(&known, A, expel(B));
-    let roster = merged(&expelled, &unseen);
+    let roster = evaluate(&union(&expelled, &unseen));
     assert_eq!(members(&roster), [1, 3, 4]);
+    // A node that had applied the expulsion of C keeps it.
+    let kept = union(&unseen, &expelled);
+    assert_eq!(members(kept.roster()), [1, 4]);
+    assert_eq!(reason(kept.roster(), C), Suspension::Removed);
     assert_eq!(reason(&roster, Y), Suspension::SignerRemoved);
     let confirmed = with(&union(&expelled, &unseen), A, grant(Y, NodeRole::Worker));
     assert_eq!(members(confirmed.roster()), [1, 3, 4, 5]);
@@ -195,7 +202,7 @@ fn a_demotion_voids_unseen_entries_even_after_a_promotion() {
     assert_eq!(refusal(&demoted, B, expel(C)), TrustError::NotAdmin);
     let promoted = with(&demoted, A, grant(B, NodeRole::Admin));
     let promoted = with(&promoted, B, grant(X, NodeRole::Worker));
-    let roster = merged(&promoted, &with(&log, B, expel(C)));
+    let roster = evaluate(&union(&promoted, &with(&log, B, expel(C))));
     assert_eq!(members(&roster), [1, 2, 3, 4]);
     assert!(roster.is_admin(&B.node()));
     let concurrent = merged(&demoted, &with(&log, C, grant(B, NodeRole::Admin)));
@@ -278,6 +285,11 @@ fn a_mutual_expulsion_keeps_what_came_first_until_the_recovery_key_decides() {
     // An admin on the other side has built on the disputed entry.
     let second = with(&second, C, grant(X, NodeRole::Worker));
     let settled = with(&union(&first, &second), RECOVERY, expel(B));
+    assert_eq!(
+        reason(union(&second, &settled).roster(), A),
+        Suspension::Removed
+    );
+    let settled = with(&settled, RECOVERY, grant(A, NodeRole::Admin));
     let roster = merged(&settled, &second);
     assert_eq!(members(&roster), [1, 3, 4]);
     assert!(roster.conflicts().is_empty());
@@ -298,8 +310,15 @@ fn the_recovery_key_outranks_a_thief_who_backdates() {
         RECOVERY,
         grant(X, NodeRole::Admin),
     );
-    assert_eq!(members(log.roster()), [1, 3, 4]);
     assert!(log.roster().is_admin(&X.node()));
+    // This node had applied the thief's expulsions, so their subjects need confirmation.
+    assert_eq!(members(log.roster()), [4]);
+    let log = with(
+        &with(&log, X, grant(A, NodeRole::Admin)),
+        X,
+        grant(C, NodeRole::Admin),
+    );
+    assert_eq!(members(log.roster()), [1, 3, 4]);
     let log = with(&log, RECOVERY, recovery_key(Key(32)));
     assert_eq!(log.roster().recovery_key(), Some(id(Key(32))));
     assert_eq!(refusal(&log, RECOVERY, expel(A)), TrustError::NotAdmin);
@@ -395,13 +414,18 @@ fn random_logs(rng: &mut ChaCha12Rng) -> [Log; 3] {
     logs
 }
 
+/// The same entries, on a node that has received them all at once.
+fn without_memory(log: &Log) -> Log {
+    Log::restore(&log.signed(), &A).unwrap()
+}
+
 #[test]
 fn logs_merged_in_any_order_give_the_same_roster() {
     let (mut disputes, mut suspensions) = (0, 0);
     for seed in 0..400 {
         let mut rng = ChaCha12Rng::seed_from_u64(seed);
         let logs = random_logs(&mut rng);
-        let whole = union(&union(&logs[2], &logs[0]), &logs[1]);
+        let whole = without_memory(&union(&union(&logs[2], &logs[0]), &logs[1]));
         let is_disputed = !whole.roster().conflicts().is_empty();
         disputes += usize::from(is_disputed);
         suspensions += usize::from(!whole.roster().suspended().is_empty());
@@ -418,6 +442,7 @@ fn logs_merged_in_any_order_give_the_same_roster() {
                 (whole.len(), whole.sum()),
                 "seed {seed}"
             );
+            let log = without_memory(&log);
             assert_eq!(
                 !log.roster().conflicts().is_empty(),
                 is_disputed,
