@@ -22,6 +22,11 @@ impl World {
     /// # Panics
     /// Panics if there is no admin.
     pub fn lock(&mut self, admins: &[NodeId], workers: &[NodeId]) {
+        self.lock_with(admins, workers, Vec::new());
+    }
+
+    /// Like [`World::lock`], with further entries.
+    pub(crate) fn lock_with(&mut self, admins: &[NodeId], workers: &[NodeId], more: Vec<Action>) {
         let founder = self.signer(admins[0]);
         let genesis = Action::Genesis {
             cluster: [0; 8],
@@ -34,8 +39,16 @@ impl World {
             role: NodeRole::Worker,
             labels: GrantedLabels::new(),
         });
+        // In a cluster with workers, the admins would record the names within seconds.
+        let members = admins.iter().chain(workers).filter(|_| !workers.is_empty());
+        let names =
+            members.filter_map(|node| Some((*node, self.machines.get(node)?.fixed.name.clone())));
+        let names: Vec<_> = names.collect();
+        let names = names
+            .chunks(32)
+            .map(|it| Action::Names(it.iter().cloned().collect()));
         let mut log = Log::default();
-        for action in [genesis].into_iter().chain(grants) {
+        for action in [genesis].into_iter().chain(grants).chain(names).chain(more) {
             let appended = log.append(&founder, self.now, action);
             appended.expect("the founder is an admin");
         }

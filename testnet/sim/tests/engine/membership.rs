@@ -1,5 +1,8 @@
 //! The membership log in a cluster: joining, expulsion, partitions and the upgrade from a shared secret.
 
+mod clocks;
+mod removals;
+
 use std::time::Duration;
 
 use starling_engine::trust::{Conflict, Mode, Roster, Suspension, TrustCommand, TrustError};

@@ -1,5 +1,6 @@
 //! Signed jobs: workers own and host jobs on an admin's signature, and running tasks outlive their signer.
 
+mod eligibility;
 mod forgeries;
 
 use std::cell::RefCell;

@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
+use starling_engine::trust::Roster;
 use starling_gossip::{LINK_LABEL, METERED, WIRELESS};
 use starling_placement::{Capability, items};
 use starling_wire::NodeId;
-use starling_wire::labels::INGRESS;
+use starling_wire::labels::{INGRESS, ISOLATION};
+use starling_wire::trust::{Action, NodeRole};
 
 use super::plan::{Plan, Step};
 use crate::case::{Latency, Machine};
 use crate::sim::{Options, Sink, World};
 
 /// The capabilities that the generated jobs need, each with the protocol version that introduced it.
-const CAPABILITIES: [(Capability, u32); 10] = [
+const CAPABILITIES: [(Capability, u32); 11] = [
     (Capability::FILES, 4),
     (Capability::PREFETCH, 11),
     (Capability::PROCESS_VOLUMES, 4),
@@ -23,7 +25,13 @@ const CAPABILITIES: [(Capability, u32); 10] = [
     (Capability::RESIZING, 9),
     (Capability::DYNAMIC_PORTS, 9),
     (Capability::FRAMEWORKS, 9),
+    (Capability::SECRETS, 10),
 ];
+/// The project that `isolating` isolates. Only the nodes of that step can run it.
+pub(super) const ISOLATED_PROJECT: &str = "p1";
+/// The labels by which the oracles know the nodes that may not run that project, and those that may not have secrets.
+pub(super) const NO_ISOLATION: &str = "sim-no-isolation";
+pub(super) const NO_SECRETS: &str = "sim-no-secrets";
 
 pub(super) struct Cluster {
     /// The present identity of each of the plan's nodes.
@@ -46,6 +54,36 @@ impl Plan {
 
     fn protocol(&self, node: usize) -> Option<u32> {
         self.about("old", node)?.get("protocol")
+    }
+
+    /// Whether the cluster is locked, which needs an admin.
+    fn has_log(&self) -> bool {
+        ["locked", "workers", "isolating"]
+            .iter()
+            .any(|it| self.uses(it))
+            && (self.uses("large") || (0..self.nodes).any(|it| self.about("workers", it).is_none()))
+    }
+
+    /// The entries that grant labels to workers, and isolate a project.
+    fn restrictions(&self, nodes: &[(usize, NodeId)]) -> Vec<Action> {
+        let is = |verb, slot: &usize| self.about(verb, *slot).is_some();
+        let granted = nodes
+            .iter()
+            .filter(|(slot, _)| is("workers", slot) && !is("ungranted", slot));
+        let grants = granted.map(|(slot, node)| Action::Grant {
+            node: *node,
+            role: NodeRole::Worker,
+            labels: [
+                ("rack", (slot % 2).to_string()),
+                ("name", format!("n{slot}")),
+            ]
+            .map(|(key, value)| (key.to_owned(), value))
+            .into(),
+        });
+        let isolation = self
+            .uses("isolating")
+            .then(|| Roster::default().isolation(ISOLATED_PROJECT));
+        grants.chain(isolation).collect()
     }
 
     fn equip(&self, node: usize, machine: &mut Machine) {
@@ -71,6 +109,19 @@ impl Plan {
             label(capability.label, capability.value);
         }
         label("rack", &(node % 2).to_string());
+        if self.uses("isolating") && self.has_log() {
+            label(
+                if is("isolating") {
+                    ISOLATION
+                } else {
+                    NO_ISOLATION
+                },
+                "all",
+            );
+        }
+        if is("workers") && is("ungranted") && self.has_log() {
+            label(NO_SECRETS, "yes");
+        }
         if let Some(zones) = self.setting("zones", "count") {
             label("zone", &(node % zones as usize).to_string());
         }
@@ -131,8 +182,8 @@ impl Plan {
                 None => admins.push(*node),
             }
         }
-        if (self.uses("locked") || !workers.is_empty()) && !admins.is_empty() {
-            world.lock(&admins, &workers);
+        if self.has_log() {
+            world.lock_with(&admins, &workers, self.restrictions(&all));
         }
         let spares = all.split_off(count);
         let nodes: Vec<NodeId> = all.into_iter().map(|(_, node)| node).collect();

@@ -55,6 +55,8 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Cluster, 15, "wireless N"),
     row(Kind::Cluster, 15, "locked"),
     row(Kind::Cluster, 20, "workers NN"),
+    row(Kind::Cluster, 50, "ungranted NN"),
+    row(Kind::Cluster, 15, "isolating NN"),
     row(Kind::Cluster, 20, "old N protocol=6..10"),
     row(Kind::Cluster, 20, "clock N ahead=0..300 rate=992..1008"),
     row(Kind::Cluster, 30, "batched-input ms=1..20"),
@@ -78,6 +80,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(ANY, 25, "after=J"),
     row(ANY, 25, "slow-stop=1..8"),
     row(ANY, 15, "pinned=N"),
+    row(ANY, 20, "secret"),
     row(ANY, 15, "max-slowdown=1100..3000"),
     row(Kind::Setting("batch service schedule"), 30, "at-most-once"),
     row(PLAIN, 20, "replace-after=1..20"),
@@ -149,7 +152,7 @@ pub(in crate::fuzz) fn feature_names() -> Vec<&'static str> {
 pub(super) const OTHER_STEPS: [&str; 4] = ["wait ms=0..86400000", "heal", "boot", "backup"];
 
 /// A cluster cannot be locked while it has nodes of an older version.
-const ILLEGAL_PAIRS: [[&str; 2]; 2] = [["locked", "old"], ["workers", "old"]];
+const ILLEGAL_PAIRS: [[&str; 2]; 3] = [["locked", "old"], ["workers", "old"], ["isolating", "old"]];
 
 pub(super) fn is_legal(a: &str, b: &str) -> bool {
     !ILLEGAL_PAIRS.contains(&[a, b]) && !ILLEGAL_PAIRS.contains(&[b, a])

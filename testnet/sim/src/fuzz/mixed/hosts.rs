@@ -7,16 +7,21 @@ use starling_wire::job::Partition;
 use starling_wire::{JobSpec, Restart};
 
 use super::client::Submitted;
+use super::cluster::{ISOLATED_PROJECT, NO_ISOLATION, NO_SECRETS};
 use super::run::Run;
 use crate::sim::{Machine, UNFETCHABLE};
 
 /// Whether a machine could run a task if it were empty.
 pub(super) fn suits(machine: &Machine, spec: &JobSpec) -> bool {
-    spec.need.fits(&machine.fixed.capacity)
-        && spec
-            .constraints
-            .iter()
-            .all(|it| it.met_by(&machine.fixed.labels))
+    spec.need.fits(&machine.fixed.capacity) && permits(machine, spec)
+}
+
+/// Whether a job's constraints, secrets and project allow a machine.
+pub(super) fn permits(machine: &Machine, spec: &JobSpec) -> bool {
+    let labels = &machine.fixed.labels;
+    spec.constraints.iter().all(|it| it.met_by(labels))
+        && (spec.secrets.is_empty() || !labels.contains_key(NO_SECRETS))
+        && (spec.project != ISOLATED_PROJECT || !labels.contains_key(NO_ISOLATION))
 }
 
 /// The number of further tasks that certainly fit on a machine beside its services.

@@ -214,6 +214,10 @@ fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
             spec.env.insert(SLOW_STOP.into(), "1".into());
         }
         "pinned" => spec.constraints.extend(format!("name={value}").parse()),
+        "secret" => {
+            spec.secrets.extend("key@1-00000001".parse());
+            spec.constraints.extend("rack!=2".parse());
+        }
         "max-slowdown" => spec.max_slowdown = number,
         "at-most-once" => spec.partition = Partition::Stop,
         "replace-after" => spec.replace_after_ms = u64::from(number) * 1_000,

@@ -8,6 +8,7 @@ use starling_wire::job::Partition;
 use starling_wire::{JobId, JobSpec, NodeId, Restart, TaskId, Time};
 
 use super::client::Submitted;
+use super::hosts::permits;
 use super::job::{number_of, version_of};
 use super::run::{Failure, Run, Verdict};
 use crate::sim::{Machine, Runs};
@@ -51,6 +52,28 @@ pub(super) struct History {
     outdated: BTreeMap<(NodeId, String), Time>,
 }
 
+/// No machine runs a job that does not allow it, and no worker stores one.
+fn confinement(machine: &Machine) -> Verdict {
+    let workers = machine
+        .engine
+        .iter()
+        .filter(|it| !it.roster().is_admin(&machine.node));
+    let stored = workers.flat_map(|it| it.jobs()).map(|job| &*job.spec);
+    let mut specs = machine
+        .processes()
+        .map(|(_, runs)| &*runs.spec)
+        .chain(stored);
+    specs
+        .find(|spec| !permits(machine, spec))
+        .map(|spec| {
+            format!(
+                "{:?} has {}, which does not allow it",
+                machine.node, spec.name
+            )
+        })
+        .into()
+}
+
 impl Run<'_> {
     pub(super) fn check_safety(&mut self) -> Result<(), Failure> {
         self.observe();
@@ -90,6 +113,7 @@ impl Run<'_> {
             }
         }
         for machine in self.world.live() {
+            verdicts.push(("confinement", confinement(machine)));
             verdicts.extend(machine.volumes.destroyed.first().map(|name| {
                 (
                     "writes",

@@ -312,14 +312,15 @@ fn with_owner(spec: JobSpec, role: NodeRole) -> Scene {
 #[test]
 fn an_owner_launches_an_offer_only_as_an_admin() {
     for role in [NodeRole::Admin, NodeRole::Worker] {
-        let mut spec = only_on(plain_service(1), [0]);
+        let mut spec = plain_service(1);
         (spec.restart, spec.attempts, spec.batch.offers) = (Restart::Never, 1, true);
         let mut it = with_owner(spec, role);
         let (task, epoch) = it.placement();
-        it.send(
-            it.owner,
-            BatchMessage::Launch(task, epoch, Launch::default()),
-        );
+        let host = it.world.job(it.owner, it.job).unwrap().tasks[0]
+            .node
+            .unwrap();
+        assert_ne!(host, it.forger);
+        it.send(host, BatchMessage::Launch(task, epoch, Launch::default()));
         it.world.run_for(SECOND);
         assert_eq!(it.world.starts.contains_key(&task), role == NodeRole::Admin);
     }
