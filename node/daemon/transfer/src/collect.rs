@@ -45,15 +45,17 @@ impl Contents {
             return;
         };
         let mut nodes = self.holders(Some(task.job)).await;
+        let owners = self.shared.handle.read(move |engine| {
+            let hosted = engine.hosted().find(|hosted| hosted.job == task.job);
+            hosted.map(|hosted| hosted.owners.to_vec())
+        });
+        let owners = owners.await.ok().flatten().unwrap_or_default();
         if self.is_admin(&self.shared.net.node()) {
+            // Another worker may be one that the job excludes.
+            nodes.retain(|node| owners.contains(node) || self.is_admin(node));
             nodes.truncate(2);
         } else {
             // Only an owner can check that a worker ran the task.
-            let owners = self.shared.handle.read(move |engine| {
-                let hosted = engine.hosted().find(|hosted| hosted.job == task.job);
-                hosted.map(|hosted| hosted.owners.to_vec())
-            });
-            let owners = owners.await.ok().flatten().unwrap_or_default();
             nodes.retain(|node| owners.contains(node));
         }
         if task.index % 2 == 1 {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use starling_content::{CHUNK, Store, pack_bytes};
 use starling_net::CallReply;
 use starling_peer::PeerRequest;
+use starling_peer::content::ExportSource;
 use starling_schedules::{Access, Cluster, Node, Protocol, service};
 use starling_wire::{Digest, JobFile, NodeId};
 
@@ -42,6 +43,20 @@ fn read(contents: &Contents, name: Digest) -> Option<Vec<u8>> {
         .iter()
         .map(|it| contents.store().get(it.hash).ok());
     Some(chunks.collect::<Option<Vec<_>>>()?.concat())
+}
+
+#[test]
+fn only_admins_are_asked_for_images_and_disks() {
+    let mut cluster = Cluster::of(1, (2..=2, 2), &[], start);
+    let (worker, mut admins) = (cluster.worker, cluster.admins.clone());
+    let answers = cluster.run(worker, async |it| {
+        let wanted = ExportSource::Image("app".to_owned());
+        it.answers(&wanted, Duration::from_secs(5)).await
+    });
+    let mut asked = Vec::from_iter(answers.into_iter().map(|(node, _)| node));
+    asked.sort();
+    admins.sort();
+    assert_eq!(asked, admins);
 }
 
 fn schedule(seed: u64) {
