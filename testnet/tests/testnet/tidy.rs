@@ -238,6 +238,34 @@ fn the_pure_packages_touch_nothing_outside() {
 }
 
 #[test]
+fn each_protection_of_the_threat_model_names_its_tests() {
+    let page = fs::read_to_string(root().join("docs/security.md")).unwrap();
+    let section = page.split("\n## ").find(|it| it.starts_with("Protections"));
+    let rows = section.unwrap().lines().filter(|it| it.starts_with('|'));
+    let files = ARROWS
+        .iter()
+        .flat_map(|(dir, _)| sources(&root().join(dir)));
+    let code: String = files.map(|it| fs::read_to_string(it).unwrap()).collect();
+    let rows: Vec<&str> = rows.skip(2).collect();
+    assert!(!rows.is_empty());
+    for row in rows {
+        let tests = row
+            .split_once("<!-- ")
+            .and_then(|it| it.1.split_once(" -->"));
+        for name in tests
+            .unwrap_or_else(|| panic!("no test: {row}"))
+            .0
+            .split(' ')
+        {
+            assert!(
+                code.contains(&format!("fn {name}()")),
+                "no such test: {name}"
+            );
+        }
+    }
+}
+
+#[test]
 fn files_leave_nothing_open() {
     // Built from parts, so that this file does not match itself.
     let open = ["todo", "unimplemented"].map(|word| format!("{word}!("));

@@ -353,6 +353,38 @@ async fn a_peer_that_vanished_and_came_back_elsewhere_replaces_its_dead_link() {
 }
 
 #[tokio::test]
+async fn a_relay_can_neither_read_nor_change_a_frame() {
+    const TEXT: &[u8] = b"confidential";
+    let (mut a, mut b) = (Node::start().await, Node::start().await);
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = format!("/ip4/127.0.0.1/tcp/{}", relay.local_addr().unwrap().port());
+    let (port, (changes, is_changing)) = (b.port(), tokio::sync::watch::channel(false));
+    let relayed = tokio::spawn(async move {
+        let (mut from, mut back) = relay.accept().await.unwrap().0.into_split();
+        let target = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        let (mut replies, mut to) = target.into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut replies, &mut back).await });
+        let (mut seen, mut buffer) = (Vec::new(), [0; 4096]);
+        while let Ok(count @ 1..) = from.read(&mut buffer).await {
+            buffer[count - 1] ^= u8::from(*is_changing.borrow());
+            seen.extend_from_slice(&buffer[..count]);
+            let _ = to.write_all(&buffer[..count]).await;
+        }
+        seen
+    });
+    a.net.dial(b.id, vec![address]);
+    a.up(b.id).await;
+    b.up(a.id).await;
+    a.net.send(b.id, true, TEXT.to_vec());
+    b.frame(a.id, TEXT).await;
+    changes.send_replace(true);
+    a.net.send(b.id, true, TEXT.to_vec());
+    b.down(a.id).await;
+    let seen = timeout(TEST_TIMEOUT, relayed).await.unwrap().unwrap();
+    assert!(!seen.windows(TEXT.len()).any(|it| it == TEXT));
+}
+
+#[tokio::test]
 async fn garbage_on_the_port_does_no_harm() {
     let (mut a, b) = pair().await;
     let port = a.port();

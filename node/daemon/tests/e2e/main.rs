@@ -59,6 +59,7 @@ mod problems;
 mod profile;
 mod progress;
 mod released;
+mod removals;
 mod resizing;
 mod rust_client;
 mod schedules;

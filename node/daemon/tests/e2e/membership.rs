@@ -16,7 +16,7 @@ async fn token(world: &World, at: usize, flags: &[&str]) -> String {
 }
 
 /// Adds a node with a token from a member, and waits until `count` nodes see each other.
-async fn add(world: &mut World, at: usize, flags: &[&str], count: usize) {
+pub(crate) async fn add(world: &mut World, at: usize, flags: &[&str], count: usize) {
     let token = token(world, at, flags).await;
     world.fleet.add_with_token(token).await.unwrap();
     world.formed(count).await;
@@ -31,7 +31,7 @@ pub(crate) async fn refusal(token: &str) -> String {
 }
 
 /// Waits until a member's log has this entry for a node.
-async fn member_when(
+pub(crate) async fn member_when(
     world: &World,
     at: usize,
     name: &str,

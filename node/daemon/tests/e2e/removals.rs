@@ -1,0 +1,169 @@
+//! Removed nodes and users stay out, and their removal lists what remains to be checked.
+
+use serde_json::json;
+use starling_api::{Admission, Client, JobDetail, NodeState, codes};
+
+use crate::membership::{add, member_when};
+use crate::sharing::words;
+use crate::world::{SOON, World, until};
+
+async fn cli(world: &World, at: usize, line: &str) -> String {
+    world.cli(at, &words(line)).await.ok()
+}
+
+async fn lists_user(world: &World, at: usize, name: &str, is_listed: bool) {
+    until("the list of users has changed", SOON, async || {
+        let users = cli(world, at, "user ls").await;
+        (users.contains(name) == is_listed)
+            .then_some(())
+            .ok_or(users)
+    })
+    .await;
+}
+
+async fn lose(world: &mut World, at: usize) {
+    world.fleet.hang_up(at).await.unwrap();
+    world.fleet.kill(at, false);
+}
+
+#[tokio::test]
+async fn removals_survive_the_demotion_of_their_signer_while_it_is_off() {
+    let mut world = World::with(3, &words("--api 127.0.0.1:0")).await;
+    cli(&world, 0, "user add friend --role viewer --token").await;
+    lists_user(&world, 1, "friend", true).await;
+    for at in 0..2 {
+        world.has_address_book(at).await;
+        world.keep_address(at).await;
+    }
+    lose(&mut world, 2).await;
+    lose(&mut world, 0).await;
+    cli(&world, 1, "user rm friend").await;
+    cli(&world, 1, "expel node-2").await;
+    lose(&mut world, 1).await;
+    world.boot(0).await;
+    let error = world
+        .cli(0, &words("trust grant node-0 --role worker"))
+        .await
+        .fails(1);
+    assert!(error.contains("no other admin is reachable"), "{error}");
+    cli(&world, 0, "trust grant node-1 --role worker").await;
+    world.boot(1).await;
+    member_when(&world, 0, "node-2", |it| {
+        it.admission == Admission::Suspended
+    })
+    .await;
+    lists_user(&world, 0, "friend", false).await;
+    let status = world.cli(0, &["status"]).await.out;
+    assert!(
+        status.contains("expelled") && status.contains("node-2"),
+        "{status}"
+    );
+    cli(&world, 0, "expel node-2").await;
+    member_when(&world, 1, "node-2", |it| {
+        it.admission == Admission::Expelled
+    })
+    .await;
+    world.end().await;
+}
+
+#[tokio::test]
+async fn expel_lists_the_jobs_users_and_nodes_of_a_node() {
+    let mut world = World::with(2, &words("--api 127.0.0.1:0")).await;
+    add(&mut world, 1, &["--role", "worker"], 3).await;
+    cli(&world, 1, "user add friend --role viewer --token").await;
+    lists_user(&world, 0, "on node-1", true).await;
+    for (name, constraint, copies) in [("home", "name!=node-2", 2), ("remote", "name=node-2", 3)] {
+        let line = format!("--name {name} --constraint {constraint} -- sleep 1000");
+        let job = world.submit(0, &words(&line)).await;
+        let is_settled = |it: &JobDetail| it.summary.running == 1 && it.copies == copies;
+        world.job_when(0, &job, is_settled).await;
+    }
+    let admin = world.cli(0, &words("expel node-1 --json")).await.json();
+    assert_eq!(admin["jobs"], json!(["home", "remote"]), "{admin}");
+    assert_eq!(admin["added_users"], json!(["friend"]), "{admin}");
+    assert_eq!(admin["admitted_nodes"][0]["name"], "node-2", "{admin}");
+    let worker = cli(&world, 0, "expel node-2").await;
+    assert!(
+        worker.contains("of job remote") && !worker.contains("home"),
+        "{worker}"
+    );
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_removed_admin_no_longer_counts() {
+    let mut world = World::of(2).await;
+    add(&mut world, 0, &["--role", "worker"], 3).await;
+    lose(&mut world, 1).await;
+    until("the node is gone", SOON, async || {
+        let state = world.state_of(0, "node-1").await;
+        let is_gone = matches!(state, Some(NodeState::Dead | NodeState::Left));
+        is_gone.then_some(()).ok_or_else(|| format!("{state:?}"))
+    })
+    .await;
+    cli(&world, 0, "nodes rm node-1").await;
+    let status = world.cli(0, &words("trust status")).await;
+    assert!(
+        status.out.contains("removed") && status.err.contains("node-0 is the only admin"),
+        "{status:?}"
+    );
+    let error = world
+        .cli(0, &words("trust grant node-0 --role worker"))
+        .await
+        .fails(1);
+    assert!(error.contains("only admin"), "{error}");
+    world.end().await;
+}
+
+#[tokio::test]
+async fn user_rm_lists_what_the_user_added_and_could_read() {
+    let world = World::with(1, &words("--api 127.0.0.1:0")).await;
+    let line = cli(&world, 0, "user add alice --role admin").await;
+    crate::users::add_context(&world, "home", line.trim())
+        .await
+        .ok();
+    let added =
+        crate::users::run(&world, "user add ci --role deployer --project shop --token").await;
+    assert!(
+        added.err.contains("project set shop --isolated"),
+        "{added:?}"
+    );
+    let file = world.root().join("value");
+    std::fs::write(&file, "value").unwrap();
+    for name in ["shop/db", "bank/db"] {
+        cli(
+            &world,
+            0,
+            &format!("secret set {name} --file {}", file.display()),
+        )
+        .await;
+    }
+    let alice = world.cli(0, &words("user rm alice --json")).await.json();
+    assert_eq!(alice["added_users"], json!(["ci"]), "{alice}");
+    assert_eq!(alice["exposed"], json!(["bank/db", "shop/db"]), "{alice}");
+
+    // The advice about isolation is no problem of the cluster.
+    let warnings = async || world.cli(0, &words("trust status")).await.err;
+    assert!(warnings().await.contains("project shop has a deployer"));
+    assert!(!cli(&world, 0, "status").await.contains("isolated"));
+    assert!(
+        cli(&world, 0, "project set shop --isolated")
+            .await
+            .contains("ISOLATED")
+    );
+    assert_eq!(warnings().await, "");
+
+    let client = Client::tls(added.out.trim().parse().unwrap(), None, |_| {});
+    client.jobs().await.unwrap();
+    let ci = cli(&world, 0, "user rm ci").await;
+    assert!(
+        ci.contains("secret shop/db") && !ci.contains("bank"),
+        "{ci}"
+    );
+    let error = client.jobs().await.unwrap_err();
+    assert!(
+        error.api().is_none_or(|it| it.code == codes::UNAUTHORIZED),
+        "{error}"
+    );
+    world.end().await;
+}
