@@ -11,7 +11,7 @@ use starling_types::sign::Signature;
 use crate::Sealed;
 use crate::manage::Use;
 use crate::recovery::{Inventory, Signed};
-use crate::standby::Wanted;
+use crate::standby::JobSecret;
 
 starling_peer::calls! {
     SecretCall:
@@ -26,7 +26,7 @@ starling_peer::calls! {
     pub(crate) Waiting(task: TaskId) -> Option<String>;
     pub(crate) IsUnfinished(job: JobId) -> Option<bool>;
     pub(crate) Removed(ids: Vec<SecretId>) -> Vec<SecretId>;
-    pub(crate) Standby -> BTreeSet<Wanted>;
+    pub(crate) Standby -> BTreeSet<JobSecret>;
     pub(crate) Relayed(node: NodeId) -> Vec<SecretId>;
     pub(crate) BackUp(state: Digest) -> Vec<Signed>;
     pub(crate) Manifest -> Signed;

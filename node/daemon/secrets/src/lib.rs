@@ -126,7 +126,7 @@ impl Secrets {
         })))
     }
 
-    /// Keeps each value on its holders, standbys and keepers, and deletes the copies that are not needed. Never returns.
+    /// Keeps each value on its holders, standbys and backup nodes, and deletes the copies that are not needed. Never returns.
     pub async fn maintain(self) {
         tokio::join!(
             self.keep_repaired(),

@@ -80,10 +80,10 @@ mod tests {
     use super::*;
     use crate::catalog::tests::entry;
 
-    type Known = BTreeMap<SecretId, Entry>;
+    type Entries = BTreeMap<SecretId, Entry>;
 
     /// Stores a version at the time `now_ms`, as this version or as an older one does.
-    fn set(known: &mut Known, now_ms: u64, tag: u32, is_older: bool) -> SecretId {
+    fn set(known: &mut Entries, now_ms: u64, tag: u32, is_older: bool) -> SecretId {
         let history = History::of(known.values());
         let mut new = entry("db", history.next_number());
         (new.id.version.tag, new.created_at_ms) = (tag, now_ms);
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn the_later_rotation_wins_and_the_other_is_reported() {
         for is_older in [false, true] {
-            let mut one = Known::new();
+            let mut one = Entries::new();
             set(&mut one, 10, 0, is_older);
             let mut other = one.clone();
             let earlier = [20, 30].map(|now_ms| set(&mut one, now_ms, 1, is_older));
@@ -115,7 +115,7 @@ mod tests {
             steps in prop::collection::vec((0..3_usize, prop::option::of(0..3_usize), 0..50_u64), 0..80),
             is_older: bool,
         ) {
-            let mut nodes = [(); 3].map(|()| Known::new());
+            let mut nodes = [(); 3].map(|()| Entries::new());
             for (tag, (node, source, now_ms)) in (0..).zip(steps) {
                 let learned = source.map(|it| nodes[it].clone());
                 nodes[node].extend(learned.unwrap_or_default());

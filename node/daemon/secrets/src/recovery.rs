@@ -1,12 +1,12 @@
 //! Backups that only the recovery key opens.
 //!
 //! ```text
-//!   admin ── backup: a signed manifest, and each signed value ──▶ keepers (workers) ── store
+//!   admin ── backup: a signed manifest, and each signed value ──▶ backup nodes (workers) ── store
 //!   node with the recovery key ◀── restore: verifies, merges and opens ──┘
 //! ```
 //!
 //! Anyone can seal to a public key, so an admin's signature proves a value. The manifest lists the versions and the
-//! removals, so a keeper cannot omit one of them without a trace; it can only present an older manifest, which is dated.
+//! removals, so a backup node cannot omit one of them without a trace; it can only present an older manifest, which is dated.
 
 mod backup;
 mod restore;
@@ -35,7 +35,7 @@ pub(crate) use store::{Inventory, Store};
 /// The label of sealed entries. Stored data depends on it.
 const ENTRIES_LABEL: &[u8] = b"entries";
 
-/// The name of a version on the keepers, which do not learn the names of secrets.
+/// The name of a version on the backup nodes, which do not learn the names of secrets.
 pub(crate) fn alias(id: &SecretId) -> Digest {
     Digest(blake3::hash(&label(id)).into())
 }

@@ -67,7 +67,9 @@ impl Secrets {
             return Ok(status);
         }
         // A value is backed up after it is stored, so the survey must come second.
-        let (backups, _) = self.ask_each(self.keepers().await?, &call::BackedUp).await;
+        let (backups, _) = self
+            .ask_each(self.backup_nodes().await?, &call::BackedUp)
+            .await;
         let mut backups = BTreeSet::from_iter(backups.into_iter().flat_map(|(_, it)| it));
         let survey = self.survey(None).await?;
         let mut lone: BTreeMap<NodeId, Vec<&SecretId>> = BTreeMap::new();

@@ -29,7 +29,7 @@ const MAX_VERSIONS: usize = 64;
 const CONCURRENT_REQUESTS: usize = 8;
 
 /// A job and a version that it names.
-pub(crate) type Wanted = (JobId, SecretId);
+pub(crate) type JobSecret = (JobId, SecretId);
 
 /// Whether this node keeps its copies of a job's secrets as an owner. A run uses those of its schedule.
 pub(crate) fn keeps(engine: &Engine, job: &Job) -> bool {
@@ -42,7 +42,7 @@ pub(crate) fn keeps(engine: &Engine, job: &Job) -> bool {
         && ungranted(engine.gossip(), &me, spec).is_none()
 }
 
-fn wanted(engine: &Engine) -> BTreeSet<Wanted> {
+fn wanted(engine: &Engine) -> BTreeSet<JobSecret> {
     let jobs = engine.jobs().filter(|job| keeps(engine, job));
     let wanted = jobs.flat_map(|job| {
         let secrets = job.spec.secrets.iter();
@@ -53,7 +53,7 @@ fn wanted(engine: &Engine) -> BTreeSet<Wanted> {
 
 impl Shared {
     /// Decrypts a standby's copy for another node, after recording that durably. Blocks.
-    pub(crate) fn relay(&self, (job, id): &Wanted, to: NodeId) -> Result<Value, SecretError> {
+    pub(crate) fn relay(&self, (job, id): &JobSecret, to: NodeId) -> Result<Value, SecretError> {
         if lock(&self.withdrawn).contains(id) {
             return Err(SecretError::Removed(id.clone()));
         }
@@ -71,23 +71,28 @@ impl Secrets {
     /// Obtains the values for which this node is a standby, and deletes the removed ones. Never returns.
     pub(crate) async fn stand_by(&self) {
         // The time of the next attempt for each value, or `None` if it is stored.
-        let mut attempts: BTreeMap<Wanted, Option<Instant>> = BTreeMap::new();
+        let mut attempts: BTreeMap<JobSecret, Option<Instant>> = BTreeMap::new();
         let mut removals_due = Instant::now();
         loop {
             sleep(POLL_INTERVAL).await;
-            if self.is_admin() {
-                attempts.clear();
+            // An admin obtains nothing in advance, but it keeps the copies that it had as a host or before a promotion.
+            let own = self.is_admin().then(|| self.0.copies.jobs());
+            if (own.as_ref()).is_some_and(|it| it.is_empty() || Instant::now() < removals_due) {
                 continue;
             }
-            let Ok(wanted) = self.0.node.handle.read(wanted).await else {
+            let Ok(mut wanted) = self.0.node.handle.read(wanted).await else {
                 continue;
             };
+            wanted.retain(|(job, _)| own.as_ref().is_none_or(|it| it.contains(job)));
             if removals_due <= Instant::now() {
                 // The check is repeated, and fails only when the daemon stops.
                 let _ = self.withdraw_removed(&wanted).await;
                 // A copy may have been damaged, or deleted while this node was briefly no owner.
                 attempts.clear();
                 removals_due = Instant::now() + REMOVAL_INTERVAL;
+            }
+            if own.is_some() {
+                continue;
             }
             attempts.retain(|it, _| wanted.contains(it));
             let (now, withdrawn) = (Instant::now(), lock(&self.0.withdrawn).clone());
@@ -109,7 +114,7 @@ impl Secrets {
         }
     }
 
-    async fn obtain(&self, (job, id): Wanted) -> Result<(), ApiError> {
+    async fn obtain(&self, (job, id): JobSecret) -> Result<(), ApiError> {
         let wanted = id.clone();
         let stored = self.blocking(move |shared| Ok(shared.copies.read(job, &wanted).is_some()));
         if stored.await? {
@@ -121,7 +126,7 @@ impl Secrets {
     }
 
     /// Stops releasing the versions that a holder reports as removed, and deletes them unless a task here uses them.
-    async fn withdraw_removed(&self, wanted: &BTreeSet<Wanted>) -> Result<(), ApiError> {
+    async fn withdraw_removed(&self, wanted: &BTreeSet<JobSecret>) -> Result<(), ApiError> {
         let ids = BTreeSet::from_iter(wanted.iter().map(|(_, id)| id));
         lock(&self.0.withdrawn).retain(|id| ids.contains(id));
         if ids.is_empty() {
@@ -156,7 +161,7 @@ impl Secrets {
     }
 
     /// The values that this node can release as a standby.
-    pub(crate) async fn own_standby_copies(&self) -> Result<BTreeSet<Wanted>, ApiError> {
+    pub(crate) async fn own_standby_copies(&self) -> Result<BTreeSet<JobSecret>, ApiError> {
         let mut stored = self.0.node.handle.read(wanted).await?;
         self.blocking(move |shared| {
             stored.retain(|(_, id)| !lock(&shared.withdrawn).contains(id));

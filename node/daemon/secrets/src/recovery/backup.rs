@@ -1,4 +1,4 @@
-//! Brings the backups of each admin's catalog to the keepers. An admin announces its state, and a keeper fetches what
+//! Brings the backups of each admin's catalog to the backup nodes. An admin announces its state, and a backup node fetches what
 //! it lacks.
 
 use std::collections::BTreeSet;
@@ -19,10 +19,10 @@ use crate::seal::label;
 use crate::{Sealed, SecretError, Secrets, call};
 
 /// Number of workers that store the backups.
-const KEEPERS: usize = 8;
+const BACKUP_NODES: usize = 8;
 /// Interval at which an unchanged manifest gets a new date, in milliseconds.
 const RENEWAL_INTERVAL_MS: u64 = 3_600_000;
-/// Interval at which a node with backups asks the admins itself, because it may no longer be a keeper.
+/// Interval at which a node with backups asks the admins itself, because it may no longer be a backup node.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
 
 /// An admin's catalog at one time.
@@ -59,13 +59,13 @@ fn unavailable(text: &str) -> ApiError {
 
 impl Secrets {
     /// The live workers that store backups. There are none without a recovery key.
-    pub(crate) async fn keepers(&self) -> Result<Vec<NodeId>, ApiError> {
+    pub(crate) async fn backup_nodes(&self) -> Result<Vec<NodeId>, ApiError> {
         if self.roster().recovery_key().is_none() {
             return Ok(Vec::new());
         }
-        let mut keepers = rank("", "", &self.workers().await?);
-        keepers.truncate(KEEPERS);
-        Ok(keepers)
+        let mut nodes = rank("", "", &self.workers().await?);
+        nodes.truncate(BACKUP_NODES);
+        Ok(nodes)
     }
 
     /// The key to which this node seals its backups.
@@ -82,7 +82,7 @@ impl Secrets {
         })
     }
 
-    /// Announces each change of the catalog, the keepers or the roster. Never returns.
+    /// Announces each change of the catalog, the backup nodes or the roster. Never returns.
     pub(crate) async fn keep_backed_up(&self) {
         let (mut announced, mut due) = (None, Instant::now());
         loop {
@@ -90,10 +90,10 @@ impl Secrets {
             if self.0.catalog.is_empty() || !self.is_admin() {
                 continue;
             }
-            let Ok(keepers) = self.keepers().await else {
+            let Ok(nodes) = self.backup_nodes().await else {
                 continue;
             };
-            let state = Some((self.0.catalog.changes(), keepers, self.roster()));
+            let state = Some((self.0.catalog.changes(), nodes, self.roster()));
             if announced != state || due <= Instant::now() {
                 let is_complete = self.announce().await.unwrap_or_default();
                 let delay = if is_complete {
@@ -106,20 +106,20 @@ impl Secrets {
         }
     }
 
-    /// Backs up a user's change before it is acknowledged. A keeper that is slow gets it later.
+    /// Backs up a user's change before it is acknowledged. A backup node that is slow gets it later.
     pub async fn back_up(&self) {
         let _ = timeout(RESPONSE_TIMEOUT, self.announce()).await;
     }
 
-    /// Returns whether all keepers have the state of the catalog.
+    /// Returns whether all backup nodes have the state of the catalog.
     async fn announce(&self) -> Result<bool, ApiError> {
-        let keepers = self.keepers().await?;
-        if keepers.is_empty() || self.0.catalog.is_empty() {
+        let nodes = self.backup_nodes().await?;
+        if nodes.is_empty() || self.0.catalog.is_empty() {
             return Ok(true);
         }
         let call = &call::BackUp(self.state().await?.digest());
-        let announced = keepers.into_iter().map(|keeper| async move {
-            match self.ask(keeper, call).await {
+        let announced = nodes.into_iter().map(|node| async move {
+            match self.ask(node, call).await {
                 Ok(manifests) => self.apply_removals(manifests).await.is_ok(),
                 // An older node does not know the request.
                 Err(error) => error.code == codes::BAD_REQUEST,
@@ -128,7 +128,7 @@ impl Secrets {
         Ok(join_all(announced).await.into_iter().all(|is_done| is_done))
     }
 
-    /// Removes the versions that another admin held and removed. They were restored while this keeper was off.
+    /// Removes the versions that another admin held and removed. They were restored while this backup node was off.
     async fn apply_removals(&self, manifests: Vec<Signed>) -> Result<(), ApiError> {
         let roster = self.roster();
         for signed in manifests
@@ -172,7 +172,7 @@ impl Secrets {
         self.sign(&backup.await?.ok_or_else(missing)?).await
     }
 
-    /// The versions that this keeper stores for the present recovery key.
+    /// The versions that this backup node stores for the present recovery key.
     pub(crate) fn backed_up(&self) -> BTreeSet<Digest> {
         let key = self.recovery_recipient();
         key.map(|key| self.0.backups.sealed_to(key))
@@ -217,7 +217,7 @@ impl Secrets {
         Ok(store.contradicting(&admin))
     }
 
-    /// Lets a former keeper learn of removals and of a new key. Never returns.
+    /// Lets a former backup node learn of removals and of a new key. Never returns.
     pub(crate) async fn refresh_backups(&self) {
         loop {
             sleep(REFRESH_INTERVAL).await;

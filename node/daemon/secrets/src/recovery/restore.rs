@@ -75,23 +75,23 @@ struct Recovery<'a> {
     settled: BTreeSet<Digest>,
     /// The time of each admin's newest manifest.
     dates: BTreeMap<NodeId, u64>,
-    /// The first reason for which a part of each keeper's backups was ignored.
+    /// The first reason for which a part of each backup node's backups was ignored.
     refusals: BTreeMap<NodeId, ApiError>,
     restored: BTreeSet<SecretId>,
 }
 
 impl Recovery<'_> {
-    /// Decodes a keeper's document if an admin has signed it.
-    async fn verify<T: Document>(&self, keeper: NodeId, signed: &Signed) -> Result<T, ApiError> {
+    /// Decodes a backup node's document if an admin has signed it.
+    async fn verify<T: Document>(&self, source: NodeId, signed: &Signed) -> Result<T, ApiError> {
         // This node stored its own backups while their signers were admins.
-        if keeper != self.secrets.0.node.me && !is_trusted(&signed.signer, &self.secrets.roster()) {
+        if source != self.secrets.0.node.me && !is_trusted(&signed.signer, &self.secrets.roster()) {
             return Err(SecretError::Forged.into());
         }
         self.secrets.verify(signed).await
     }
 
-    async fn read_manifest(&mut self, keeper: NodeId, signed: &Signed) -> Result<(), ApiError> {
-        let manifest: Manifest = self.verify(keeper, signed).await?;
+    async fn read_manifest(&mut self, source: NodeId, signed: &Signed) -> Result<(), ApiError> {
+        let manifest: Manifest = self.verify(source, signed).await?;
         self.listed.extend(manifest.live);
         // A removal counts also if its entry is sealed to an earlier key.
         self.settled.extend(manifest.removed);
@@ -106,11 +106,11 @@ impl Recovery<'_> {
     /// Verifies a value, and adds it to this node's catalog.
     async fn read_value(
         &mut self,
-        keeper: NodeId,
+        source: NodeId,
         wanted: Digest,
         signed: &Signed,
     ) -> Result<(), ApiError> {
-        let backup: Backup = self.verify(keeper, signed).await?;
+        let backup: Backup = self.verify(source, signed).await?;
         let mut entries = self.keys.entries(&backup.entries)?.into_iter();
         let entry = entries.find(|it| alias(&it.id) == wanted);
         let mut entry = entry.ok_or(SecretError::Forged)?;
@@ -129,15 +129,15 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Restores a keeper's values, until it fails to respond or presents one that no admin signed or listed.
-    async fn read_values(&mut self, keeper: NodeId, values: &BTreeSet<Digest>) {
+    /// Restores a backup node's values, until it fails to respond or presents one that no admin signed or listed.
+    async fn read_values(&mut self, source: NodeId, values: &BTreeSet<Digest>) {
         let mut values =
             Vec::from_iter(values.difference(&self.settled).take(MAX_ENTRIES).copied());
         values.sort_by_key(|it| !self.listed.contains(it));
         for wanted in values {
-            let (error, is_last) = match self.secrets.ask(keeper, &call::StoredBackup(wanted)).await
+            let (error, is_last) = match self.secrets.ask(source, &call::StoredBackup(wanted)).await
             {
-                Ok(signed) => match self.read_value(keeper, wanted, &signed).await {
+                Ok(signed) => match self.read_value(source, wanted, &signed).await {
                     Ok(()) => continue,
                     Err(error) => (error, false),
                 },
@@ -146,7 +146,7 @@ impl Recovery<'_> {
                     (error, is_unreachable)
                 }
             };
-            self.refusals.entry(keeper).or_insert(error);
+            self.refusals.entry(source).or_insert(error);
             if is_last || !self.listed.contains(&wanted) {
                 return;
             }
@@ -183,8 +183,8 @@ impl Recovery<'_> {
             backup.signed_at_ms = at_ms;
             report.secrets.backups.push(backup);
         }
-        for (keeper, error) in self.refusals {
-            let (name, cause) = (secrets.name_of(keeper).await, error.message);
+        for (source, error) in self.refusals {
+            let (name, cause) = (secrets.name_of(source).await, error.message);
             report.warnings.push(format!(
                 "a backup of secrets on {name} was ignored: {cause}"
             ));
@@ -242,16 +242,16 @@ impl Secrets {
             refusals: BTreeMap::new(),
             restored: BTreeSet::new(),
         };
-        for (keeper, inventory) in &found {
+        for (source, inventory) in &found {
             for signed in inventory.manifests.iter().take(MAX_ENTRIES) {
-                if let Err(error) = recovery.read_manifest(*keeper, signed).await {
-                    recovery.refusals.entry(*keeper).or_insert(error);
+                if let Err(error) = recovery.read_manifest(*source, signed).await {
+                    recovery.refusals.entry(*source).or_insert(error);
                 }
             }
         }
         recovery.store_removals().await?;
-        for (keeper, inventory) in &found {
-            recovery.read_values(*keeper, &inventory.values).await;
+        for (source, inventory) in &found {
+            recovery.read_values(*source, &inventory.values).await;
         }
         if promoted == me {
             recovery.restored.extend(self.adopt_copies().await?);

@@ -64,8 +64,8 @@ fn values(cluster: &Cluster<Secrets>, node: NodeId) -> BTreeMap<SecretId, u8> {
 fn await_backups(cluster: &mut Cluster<Secrets>) {
     cluster.within(90, |cluster| {
         let live = BTreeSet::from_iter(stored(cluster).keys().map(alias));
-        let mut keepers = cluster.daemons().filter(|(_, it)| !it.is_admin());
-        let wrong = keepers.find(|(_, it)| it.backed_up() != live);
+        let mut nodes = cluster.daemons().filter(|(_, it)| !it.is_admin());
+        let wrong = nodes.find(|(_, it)| it.backed_up() != live);
         wrong.map(|(node, _)| format!("the backups on {node:?} differ"))
     });
 }
@@ -131,7 +131,7 @@ fn schedule(seed: u64) {
 }
 
 #[test]
-fn a_keeper_cannot_forge_or_omit_a_value_unnoticed() {
+fn a_worker_cannot_forge_or_omit_a_value_unnoticed() {
     let mut cluster = Cluster::of(1, (1..=1, 3), &[CAPABILITY], start);
     let (admin, [node, faulty, honest]) =
         (cluster.admins[0], cluster.workers[..].try_into().unwrap());

@@ -1,4 +1,4 @@
-//! The backups on a keeper's disk. A value is deleted only when a manifest lists it as removed. Methods that change or
+//! The backups on a backup node's disk. A value is deleted only when a manifest lists it as removed. Methods that change or
 //! read a file block.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ const KEYS: &str = "keys";
 /// Maximum number of those keys. Older ones are forgotten.
 pub(super) const MAX_KEYS: usize = 16;
 
-/// What a keeper has, without the values.
+/// What a backup node has, without the values.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Inventory {
     pub(super) manifests: Vec<Signed>,
