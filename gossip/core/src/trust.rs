@@ -3,14 +3,14 @@
 //! A [`Log`] is a hash graph of signed entries that merges by union (`graph`, `log`). An entry is valid if its signer was
 //! an admin according to its ancestors, and no valid entry that did not know it has expelled or demoted that signer
 //! (`rules`). The valid entries give the [`Roster`] (`evaluate`). A restriction that a node has applied stays in force
-//! there even if it becomes void (`kept`), and so does an expiry (`expiry`). The README explains the rules.
+//! there even if it becomes void (`retained`), and so does an expiry (`expiry`). The README explains the rules.
 
 mod error;
 mod evaluate;
 mod expiry;
 mod graph;
-mod kept;
 mod log;
+mod retained;
 mod roster;
 mod rules;
 

@@ -246,6 +246,11 @@ fn each_protection_of_the_threat_model_names_its_tests() {
         .iter()
         .flat_map(|(dir, _)| sources(&root().join(dir)));
     let code: String = files.map(|it| fs::read_to_string(it).unwrap()).collect();
+    let functions: std::collections::BTreeSet<&str> = code
+        .lines()
+        .filter_map(|line| line.strip_suffix("() {")?.rsplit_once("fn "))
+        .map(|(_, name)| name)
+        .collect();
     let rows: Vec<&str> = rows.skip(2).collect();
     assert!(!rows.is_empty());
     for row in rows {
@@ -257,10 +262,7 @@ fn each_protection_of_the_threat_model_names_its_tests() {
             .0
             .split(' ')
         {
-            assert!(
-                code.contains(&format!("fn {name}()")),
-                "no such test: {name}"
-            );
+            assert!(functions.contains(name), "no such test: {name}");
         }
     }
 }

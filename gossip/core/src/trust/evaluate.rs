@@ -9,8 +9,8 @@ use starling_types::{NodeId, Time};
 
 use super::expiry::{last_passed, later_dates};
 use super::graph::{Graph, Principal};
-use super::kept::{Settled, Subject, settle};
 use super::log::Log;
+use super::retained::{Settled, Subject, settle};
 use super::roster::{
     Conflict, CredentialState, Expulsion, InviteState, Membership, Mode, Roster, Suspended,
     Suspension,

@@ -15,7 +15,7 @@ use starling_types::{NodeId, Signer, Time};
 use super::TrustError;
 use super::evaluate::{Evaluation, decide};
 use super::graph::{EntrySet, Graph, Principal};
-use super::kept::Subject;
+use super::retained::Subject;
 use super::roster::{Conflict, Roster};
 use super::rules::Status;
 pub use memory::Memory;

@@ -41,7 +41,7 @@ pub(super) struct Verdict {
 pub(super) struct Exceptions {
     /// Restrictions that count against other entries even if they are void.
     pub(super) kept: BTreeSet<usize>,
-    /// The entries that `kept` cannot void.
+    /// The entries that `retained` cannot void.
     pub(super) protected: EntrySet,
     /// An entry that counts as void.
     pub(super) ignored: Option<usize>,

@@ -10,7 +10,7 @@ use super::Log;
 use crate::trust::Conflict;
 use crate::trust::evaluate::Evaluation;
 use crate::trust::graph::Principal;
-use crate::trust::kept::{Subject, is_decided};
+use crate::trust::retained::{Subject, is_decided};
 use crate::trust::rules::{Status, Verdict};
 
 /// The state that a node stores besides the entries.
