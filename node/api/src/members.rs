@@ -306,7 +306,7 @@ pub struct TrustChanged {
     /// The users that were added on an expelled node. They stay valid.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub added_users: Vec<String>,
-    /// The members that an expelled node has admitted. They stay members.
+    /// The members that an expelled node has admitted, or that joined with its tokens. They stay members.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub admitted_nodes: Vec<NodeRef>,
     /// The jobs whose variables and files an expelled node has had.

@@ -260,7 +260,10 @@ impl Snapshot {
                 changed.added_users = users.map(|it| it.credential.name.clone()).collect();
                 changed.added_users.sort();
                 let members = roster.members().iter();
-                let admitted = members.filter(|(_, it)| it.admitted_by == *node);
+                let issuer = |key: KeyId| Some(roster.invites().get(&key)?.issuer);
+                let admitted = members.filter(|(_, it)| {
+                    it.admitted_by == *node || it.token.and_then(issuer) == Some(*node)
+                });
                 changed.admitted_nodes = admitted.map(|(it, _)| self.node(it)).collect();
                 changed.warnings = self.after_expulsion(node);
             }
