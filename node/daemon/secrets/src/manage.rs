@@ -318,7 +318,7 @@ impl Secrets {
             return Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(remedy));
         }
         let history = survey.history(&request.project, &request.name);
-        let entries = history.live().cloned().filter(is_wanted).collect();
+        let entries = history.live().filter(|it| is_wanted(it)).cloned().collect();
         self.mark_removed(&survey, entries).await?;
         Ok(removed)
     }

@@ -92,7 +92,7 @@ fn check_claim(
         let remedy = "grant the label to the node, or change the job's constraints";
         return Err(ApiError::new(codes::FORBIDDEN, text).with_remedy(remedy));
     }
-    let job = engine.job(spec.run_of.map_or(proof.job(), |run| run.job));
+    let job = engine.job(spec.run_of.map_or_else(|| proof.job(), |run| run.job));
     Ok(job.filter(|job| keeps(engine, job)).map(|job| job.id))
 }
 

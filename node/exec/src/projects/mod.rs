@@ -477,7 +477,8 @@ impl IsolatedTasks {
                 applied
                     .processes
                     .extend(changed.is_ok().then_some((key, limits)));
-                result = result.and(changed.map_err(IsolationError::Limits));
+                let changed = changed.map_err(IsolationError::Limits);
+                result = result.and(changed);
             }
         }
         result

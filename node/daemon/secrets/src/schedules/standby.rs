@@ -24,7 +24,7 @@ const HOME: (&str, &str) = ("site", "home");
 fn home(seed: u64) -> (Cluster<Secrets>, SecretId, JobSpec) {
     let mut cluster = Cluster::of(seed, (1..=1, 4), &[CAPABILITY, HOME], start);
     let admin = cluster.admins[0];
-    for worker in cluster.workers[..3].to_vec() {
+    for worker in cluster.workers.clone().into_iter().take(3) {
         cluster.change_log(admin, admin, grant(worker, NodeRole::Worker, &[HOME]));
     }
     let (id, _) = cluster.run(admin, |it| set(it, "db", 7)).unwrap();
