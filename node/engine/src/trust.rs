@@ -4,7 +4,9 @@ mod eligibility;
 
 pub(crate) use eligibility::{Restrictions, has_excluded_nodes, is_restricted, obstacle};
 #[doc(hidden)]
-pub use eligibility::{could_run, ungranted};
+pub use eligibility::{
+    check_isolatable, could_isolate, could_run, isolation_constraint, ungranted,
+};
 use serde::{Deserialize, Serialize};
 pub use starling_gossip::trust::*;
 use starling_wire::trust::{Action, InviteProof, SignedEntry};

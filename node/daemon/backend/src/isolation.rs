@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use starling_api::{ApiError, JobSummary};
 use starling_engine::Engine;
+use starling_engine::trust::{check_isolatable, could_isolate};
 use starling_http::Backend as _;
+use starling_placement::constraint::CONTAINERS_LABEL;
+use starling_request::spec_from_request;
 use starling_spec::labels::ISOLATION;
 
 use super::Cluster;
@@ -13,23 +16,15 @@ use super::lifecycle::impossible;
 /// Maximum number of names in a message.
 const MAX_NAMES: usize = 20;
 
-/// The names of the live nodes that can isolate some tasks, and of those that cannot isolate all.
-fn abilities(engine: &Engine) -> (BTreeSet<String>, BTreeSet<String>) {
+/// The names of the live nodes that cannot isolate all of their tasks.
+fn unable_nodes(engine: &Engine) -> BTreeSet<String> {
     let live = engine.gossip().members().filter(|it| it.state.is_live());
-    let (mut able, mut unable) = (BTreeSet::new(), BTreeSet::new());
-    for fixed in live.filter_map(|it| it.fixed) {
+    let unable = live.filter_map(|it| it.fixed).filter(|fixed| {
         let label = fixed.labels.get(ISOLATION).map(String::as_str);
-        let runs_containers = fixed
-            .labels
-            .contains_key(starling_placement::constraint::CONTAINERS_LABEL);
-        if label.is_some() {
-            able.insert(fixed.name.clone());
-        }
-        if label != Some("all") && (label != Some("processes") || runs_containers) {
-            unable.insert(fixed.name.clone());
-        }
-    }
-    (able, unable)
+        label != Some("all")
+            && (label != Some("processes") || fixed.labels.contains_key(CONTAINERS_LABEL))
+    });
+    unable.map(|fixed| fixed.name.clone()).collect()
 }
 
 fn listed(names: &BTreeSet<String>) -> String {
@@ -41,6 +36,33 @@ fn listed(names: &BTreeSet<String>) -> String {
 }
 
 impl Cluster {
+    /// Refuses if a job's tasks could not start again once its project is isolated.
+    async fn check_isolatable(&self, job: &JobSummary) -> Result<(), ApiError> {
+        let (name, mut request) = (
+            job.qualified_name(),
+            self.job(job.id.parse()?, false).await?.spec,
+        );
+        request.count = request.count.max(1);
+        let spec = spec_from_request(request)?;
+        check_isolatable(&spec).map_err(|error| {
+            impossible(
+                format!("{name} could not start again: {}", error.problem),
+                error.remedy,
+            )
+        })?;
+        let has_node = self.local.read(move |engine| {
+            let mut nodes = engine.gossip().members().filter_map(|it| it.fixed);
+            nodes.any(|fixed| could_isolate(&fixed.labels, &spec))
+        });
+        match has_node.await? {
+            true => Ok(()),
+            false => Err(impossible(
+                format!("{name} could not start again, because none of its nodes can isolate it"),
+                "the log of each node gives the reason; or stop the job first",
+            )),
+        }
+    }
+
     /// Isolates a project. Returns the steps that remain.
     pub(crate) async fn isolate(&self, project: &str) -> Result<Vec<String>, ApiError> {
         if self
@@ -53,20 +75,12 @@ impl Cluster {
         {
             return Ok(Vec::new());
         }
-        let (able, unable) = self.local.read(abilities).await?;
-        let jobs = self.jobs().await?.items;
-        let open = jobs
-            .iter()
-            .filter(|it| it.project == project && !it.state.is_over());
-        let open: BTreeSet<String> = open.map(JobSummary::qualified_name).collect();
-        if able.is_empty() && !open.is_empty() && !project.is_empty() {
-            return Err(impossible(
-                format!(
-                    "no node can isolate tasks, so those of {} could not start again",
-                    listed(&open)
-                ),
-                "run the daemon as root and install nftables; its log gives the reason".to_owned(),
-            ));
+        let (unable, mut open) = (self.local.read(unable_nodes).await?, BTreeSet::new());
+        for job in self.jobs().await?.items {
+            if job.project == project && !project.is_empty() && !job.state.is_over() {
+                self.check_isolatable(&job).await?;
+                open.insert(job.qualified_name());
+            }
         }
         self.members().isolate(project).await?;
         let mut warnings = Vec::new();

@@ -606,7 +606,6 @@ async fn processes_cannot_read_the_secrets_volumes_or_variables_across_an_isolat
     }
 
     for (job, keys, reason) in [
-        ("shop/user", json!({"user": "nobody"}), "remove `user`"),
         (
             "open/user",
             json!({"user": "1879048192"}),

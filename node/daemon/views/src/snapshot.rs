@@ -9,7 +9,7 @@ use starling_api::whatif::{
     SnapshotNode, SnapshotProject, SnapshotTask, SnapshotVolume,
 };
 use starling_api::{LinkRoute, NodeRef};
-use starling_engine::trust::ungranted;
+use starling_engine::trust::{isolation_constraint, ungranted};
 use starling_engine::{Engine, Job, JobState, Task, TaskState};
 use starling_gossip::{Gossip, MemberState, SITE_LABEL, is_public};
 use starling_net::{PeerStatus, Route};
@@ -140,6 +140,10 @@ fn job_of(engine: &Engine, job: &Job) -> SnapshotJob {
     }
     let placed = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
     let mut spec = scheduling_request(&job.spec);
+    if engine.roster().project_user(&job.spec.project).is_some() {
+        spec.constraints
+            .push(isolation_constraint(&job.spec).to_string());
+    }
     if job.update.released > 0 || job.tasks.iter().any(|task| task.epoch != 0) {
         spec.after.clear();
     }

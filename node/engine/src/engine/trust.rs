@@ -148,7 +148,10 @@ impl Engine {
             self.check_other_admin()?;
         }
         // A worker must not be able to take the name of a member that joined without a token. Users show their issuer's.
-        if matches!(action, Action::Admit { .. } | Action::Grant { .. } | Action::Credential(_)) {
+        if matches!(
+            action,
+            Action::Admit { .. } | Action::Grant { .. } | Action::Credential(_)
+        ) {
             self.record_names(date);
         }
         self.trust.log.append(self.gossip.signer(), date, action)?;

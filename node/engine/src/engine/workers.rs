@@ -139,7 +139,8 @@ impl Engine {
         let is_certain = job.lists(node)
             || job.tasks.iter().any(|task| task.node == Some(*node))
             || (roster.was_admin(node) && job.spec.version().is_some());
-        let is_possible = || roster.was_admin(node) || self.members.may_know(node, &job.spec, &self.gossip);
+        let is_possible =
+            || roster.was_admin(node) || self.members.may_know(node, &job.spec, &self.gossip);
         (is_certain || is_possible()).then_some(is_certain)
     }
 

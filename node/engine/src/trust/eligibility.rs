@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use starling_gossip::Gossip;
-use starling_placement::Constraint;
 use starling_placement::select::Exclusion;
+use starling_placement::{Constraint, Operator};
 use starling_wire::labels::ISOLATION;
-use starling_wire::{JobSpec, NodeId};
+use starling_wire::{JobSpec, NodeId, SpecError};
 
 const NAME: &str = "name";
 
@@ -106,15 +106,58 @@ pub fn could_run(gossip: &Gossip, node: &NodeId, labels: &Labels, spec: &JobSpec
 
 /// Whether a node gives a project the isolation that it needs, if any.
 fn can_isolate(gossip: &Gossip, labels: &Labels, project: &str, is_container: bool) -> bool {
-    let kind = if is_container {
-        "containers"
-    } else {
-        "processes"
-    };
-    gossip.roster().project_user(project).is_none()
-        || labels
-            .get(ISOLATION)
-            .is_some_and(|it| it == "all" || it == kind)
+    gossip.roster().project_user(project).is_none() || isolates(labels, is_container)
+}
+
+/// The values of the label `isolation` that cover a kind of task.
+const fn covering(is_container: bool) -> [&'static str; 2] {
+    [
+        "all",
+        if is_container {
+            "containers"
+        } else {
+            "processes"
+        },
+    ]
+}
+
+fn isolates(labels: &Labels, is_container: bool) -> bool {
+    labels
+        .get(ISOLATION)
+        .is_some_and(|it| covering(is_container).contains(&it.as_str()))
+}
+
+/// The constraint that has the effect of isolation on a job's placement, for a simulation without the log.
+pub fn isolation_constraint(spec: &JobSpec) -> Constraint {
+    Constraint {
+        key: ISOLATION.to_owned(),
+        operator: Operator::In,
+        values: covering(spec.container.is_some()).map(str::to_owned).into(),
+    }
+}
+
+/// Whether a node with these declared labels meets a job's constraints, and could isolate its tasks.
+pub fn could_isolate(labels: &Labels, spec: &JobSpec) -> bool {
+    meets(labels, spec) && isolates(labels, spec.container.is_some())
+}
+
+/// Refuses the settings that cannot work in an isolated project.
+pub fn check_isolatable(spec: &JobSpec) -> Result<(), SpecError> {
+    if spec.container.is_none() && spec.user.is_some() {
+        let problem = "the processes of an isolated project run as the project's user";
+        return Err(SpecError::new(
+            "user",
+            problem,
+            "remove `user` from the job",
+        ));
+    }
+    let is_pinned = |it: &Constraint| it.key == NAME && it.operator == Operator::Is;
+    if spec.sharing.gang && spec.count > 1 && !spec.constraints.iter().any(is_pinned) {
+        let problem = "in an isolated project, the members of a gang cannot connect to other nodes";
+        let remedy = "select one node with the constraint `name=NODE`, or use another project";
+        return Err(SpecError::new("gang", problem, remedy));
+    }
+    Ok(())
 }
 
 /// The parts of a job on which these rules depend. A volume's home stores them to choose its successor.

@@ -26,6 +26,7 @@ use crate::proofs::facts::digest;
 use crate::replicas::tasks_per_node;
 use crate::schedule::Times;
 use crate::table::short_hash;
+use crate::trust::check_isolatable;
 use crate::{epoch, saved, text};
 
 /// Maximum number of near misses in an error.
@@ -372,6 +373,9 @@ pub(in crate::owner) fn check_feasible(
             "this node has not yet reached its cluster, which may already run the job or have its volume",
             "start another member, or submit the job there",
         ))?;
+    }
+    if ctx.gossip.roster().project_user(&spec.project).is_some() {
+        check_isolatable(spec)?;
     }
     check_possible(spec, ctx)?;
     check_quota(spec, ctx)?;

@@ -3,6 +3,7 @@
 use starling_engine::trust::ungranted;
 use starling_engine::{CommandError, Input};
 use starling_placement::Capability;
+use starling_wire::Restart;
 use starling_wire::labels::ISOLATION;
 use starling_wire::trust::{Invite, InviteProof};
 
@@ -200,6 +201,16 @@ fn an_isolated_project_runs_only_on_nodes_that_can_isolate_it() {
     set_label(&mut world, nodes[1], ISOLATION, "containers");
     let mut spec = plain_service(2);
     spec.project = "shop".into();
+    let (mut with_user, mut gang) = (spec.clone(), spec.clone());
+    with_user.user = Some("nobody".into());
+    (gang.restart, gang.attempts, gang.update, gang.sharing.gang) = (Restart::Never, 1, None, true);
+    for (refused, field) in [(with_user, "user"), (gang, "gang")] {
+        let error = world.submit(nodes[0], refused).unwrap_err();
+        assert!(
+            matches!(&error, CommandError::Spec(it) if it.field == field && it.problem.contains("isolated")),
+            "{error}"
+        );
+    }
     let job = world.submit(nodes[0], spec).unwrap();
     world.run_for(MINUTE);
     assert_eq!(running(&world, job), []);
