@@ -246,7 +246,7 @@ fn each_protection_of_the_threat_model_names_its_tests() {
         .iter()
         .flat_map(|(dir, _)| sources(&root().join(dir)));
     let code: String = files.map(|it| fs::read_to_string(it).unwrap()).collect();
-    let functions: std::collections::BTreeSet<&str> = code
+    let functions: BTreeSet<&str> = code
         .lines()
         .filter_map(|line| line.strip_suffix("() {")?.rsplit_once("fn "))
         .map(|(_, name)| name)
