@@ -195,7 +195,7 @@ impl Observer {
 #[test]
 fn no_order_of_entries_readmits_a_node_or_user_without_a_later_decision() {
     let mut rescues = 0;
-    for seed in (0..600).chain([1813]) {
+    for seed in (0..1000).chain([1813]) {
         let mut rng = ChaCha12Rng::seed_from_u64(seed);
         let log = (40..43).fold(founded(), |log, key| with(&log, A, user(Key(key))));
         let log = [X, Y]

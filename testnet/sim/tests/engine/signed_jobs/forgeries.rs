@@ -312,14 +312,15 @@ fn with_owner(spec: JobSpec, role: NodeRole) -> Scene {
 #[test]
 fn an_owner_launches_an_offer_only_as_an_admin() {
     for role in [NodeRole::Admin, NodeRole::Worker] {
-        let mut spec = plain_service(1);
+        let mut spec = plain_service(8);
         (spec.restart, spec.attempts, spec.batch.offers) = (Restart::Never, 1, true);
         let mut it = with_owner(spec, role);
-        let (task, epoch) = it.placement();
-        let host = it.world.job(it.owner, it.job).unwrap().tasks[0]
-            .node
+        let job = it.world.job(it.owner, it.job).unwrap();
+        let mut offers = (0..).zip(&job.tasks);
+        let (index, offer) = offers
+            .find(|(_, offer)| offer.node.is_some_and(|node| node != it.forger))
             .unwrap();
-        assert_ne!(host, it.forger);
+        let (task, epoch, host) = (job.task_id(index), offer.epoch, offer.node.unwrap());
         it.send(host, BatchMessage::Launch(task, epoch, Launch::default()));
         it.world.run_for(SECOND);
         assert_eq!(it.world.starts.contains_key(&task), role == NodeRole::Admin);
