@@ -57,6 +57,12 @@ pub enum TrustError {
         "no other admin is reachable, so the cluster could not be changed afterwards; start or promote another admin first"
     )]
     NoOtherAdmin,
+    /// The node and an admin have removed each other. Where the node has won, its promotion would be void.
+    #[error(
+        "node {} and an admin removed each other at the same time, so some nodes would ignore this promotion; \
+         expel one of the two first, as `starling trust status` describes", .0.short()
+    )]
+    Disputed(NodeId),
     /// The expiry of a token cannot be checked.
     #[error(
         "the admin node's clock is earlier than the creation of the token, so its expiry cannot be checked; set the clock"

@@ -417,6 +417,16 @@ impl Log {
         heads.map(|at| graph.entry(at).hash).collect()
     }
 
+    /// Whether a former admin has removed a current one in an entry that may be valid on other nodes.
+    fn has_lost_dispute(&self, node: &NodeId) -> bool {
+        let mut disputed = self.disputed.iter().map(|at| self.graph.entry(*at));
+        !self.roster.is_admin(node)
+            && disputed.any(|entry| {
+                entry.signer == *node
+                    && matches!(Principal::removed_by(entry), Some(Principal::Node(it)) if self.roster.is_admin(&it))
+            })
+    }
+
     /// Refuses an action that would have no effect or would lock the operator out.
     fn check(&self, action: &Action, is_recovery: bool) -> Result<(), TrustError> {
         let roster = &self.roster;
@@ -444,6 +454,11 @@ impl Log {
             Action::Admit { node, .. } | Action::Grant { node, .. } if roster.is_expelled(node) => {
                 TrustError::Expelled(*node)
             }
+            Action::Grant {
+                node,
+                role: NodeRole::Admin,
+                ..
+            } if self.has_lost_dispute(node) => TrustError::Disputed(*node),
             Action::Expel { node, .. }
             | Action::Grant {
                 node,

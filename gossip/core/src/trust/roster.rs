@@ -257,8 +257,8 @@ impl fmt::Display for Conflict {
             );
         }
         f.write_str(
-            ", which contradicts a change that this node saw first; other nodes may differ. \
-             Expel the wrong node with the recovery key, or run `starling join` on those nodes",
+            ", which contradicts a change that this node saw first; other nodes may ignore later changes. \
+             Expel the wrong node with the recovery key or a third admin, on a node where the right one won",
         )
     }
 }

@@ -296,6 +296,23 @@ fn a_mutual_expulsion_keeps_what_came_first_until_the_recovery_key_decides() {
 }
 
 #[test]
+fn a_mutual_demotion_is_settled_by_an_expulsion_and_not_by_promotions() {
+    let log = with(&founded(), C, recovery_key(RECOVERY));
+    let by_a = with(&log, A, grant(B, NodeRole::Worker));
+    let by_b = with(&log, B, grant(A, NodeRole::Worker));
+    let (first, second) = (union(&by_a, &by_b), union(&by_b, &by_a));
+    for signer in [A, C, RECOVERY] {
+        let refused = refusal(&first, signer, grant(B, NodeRole::Admin));
+        assert_eq!(refused, TrustError::Disputed(B.node()));
+    }
+    let first = with(&first, A, grant(X, NodeRole::Worker));
+    let settled = with(&with(&first, C, expel(B)), C, grant(A, NodeRole::Admin));
+    let roster = merged(&settled, &second);
+    assert_eq!(members(&roster), [1, 3, 4]);
+    assert!(roster.is_admin(&A.node()) && roster.conflicts().is_empty());
+}
+
+#[test]
 fn the_recovery_key_outranks_a_thief_who_backdates() {
     let root = founded();
     let log = with(&root, A, grant(X, NodeRole::Worker));
