@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use starling_wire::declared::{Entry, Name, Phase, Transition, Verb, Version};
 use starling_wire::{JobId, JobSpec, SpecError, Time};
 
+use super::actions::has_lost_grantors;
 use super::{Pass, declares, is_holder};
 use crate::batch::BatchCommand;
 use crate::context::Ctx;
@@ -14,7 +15,7 @@ use crate::effect::{CommandError, Reply};
 use crate::input::{Command, RequestId, Target};
 use crate::job::JobState;
 use crate::owner::Owner;
-use crate::owner::workloads::{check_feasible, cluster_date, normalize};
+use crate::owner::workloads::{check_feasible, check_worker_grantors, cluster_date, normalize};
 use crate::sizing::SizingCommand;
 use crate::table::Row;
 use crate::text;
@@ -147,6 +148,14 @@ impl Owner {
                 transition.is_some_and(|it| it < Transition::Replace),
                 ctx,
             )?;
+        }
+        if transition == Some(Transition::Update)
+            && let Some(current) = service.and_then(|it| it.current.as_ref())
+            && current.is_leased
+            && current.phase == Phase::Active
+            && !has_lost_grantors(current, ctx)
+        {
+            check_worker_grantors(current.owners.clone(), &spec, ctx)?;
         }
         Ok(spec)
     }

@@ -424,7 +424,7 @@ fn check_grantors(
 }
 
 /// A grantor gets the new version's variables and files, so a worker must be able to run it.
-fn check_worker_grantors(
+pub(in crate::owner) fn check_worker_grantors(
     grantors: Vec<NodeId>,
     spec: &JobSpec,
     ctx: &Ctx<'_>,

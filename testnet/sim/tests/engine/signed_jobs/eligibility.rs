@@ -1,5 +1,6 @@
 //! A worker gets only the jobs that it could run, and a job runs only where its secrets and its project allow.
 
+use starling_engine::declared::{Apply, Change};
 use starling_engine::trust::ungranted;
 use starling_engine::{CommandError, Input};
 use starling_placement::Capability;
@@ -115,6 +116,27 @@ fn an_update_that_excludes_an_owner_does_not_reach_it() {
             other => panic!("{other:?}"),
         }
     }
+}
+
+#[test]
+fn a_declaration_that_excludes_a_grantor_is_refused() {
+    let (mut world, nodes) = locked(1, 2);
+    let mut spec = plain_service(1);
+    (spec.project, spec.name, spec.partition) = ("home".into(), "db".into(), Partition::Stop);
+    let job = start(&mut world, nodes[0], spec.clone());
+    assert!(owners(&world, job).contains(&nodes[2]));
+    let apply = Apply {
+        project: "home".into(),
+        jobs: vec![only_on(spec, [0, 1])],
+        ..Apply::default()
+    };
+    let request = world.declare(nodes[0], Change::Apply(apply));
+    assert!(world.run_until(MINUTE, |it| it.replies.contains_key(&request)));
+    let reply = &world.replies[&request];
+    assert!(
+        matches!(reply, Err(CommandError::Spec(it)) if it.field == "constraints"),
+        "{reply:?}"
+    );
 }
 
 #[test]
