@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use starling_api::{Client, ClientError, NodeRef, NodeState, choose_node};
+use starling_api::{Client, ClientError, MemberRole, NodeRef, NodeState, choose_node};
 
 use crate::connect::Connect;
 use crate::error::CliError;
@@ -46,6 +46,7 @@ pub(crate) async fn leave(args: LeaveArgs) -> Result<ExitCode, CliError> {
         )));
     }
     crate::volume_status::warn_of_drain(&client, &node, true).await;
+    warn_of_only_admin(&client, &node).await;
     client.leave(&node.id).await?;
     if !args.detach {
         follow(&client, &node, node.id == me.id).await?;
@@ -56,6 +57,25 @@ pub(crate) async fn leave(args: LeaveArgs) -> Result<ExitCode, CliError> {
         (false, false) => output::line(&format!("{name} has left the cluster"))?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// A node that has left can return, but only with its data directory.
+async fn warn_of_only_admin(client: &Client, node: &NodeRef) {
+    let Ok(trust) = client.trust().await else {
+        return;
+    };
+    let present = trust.members.iter();
+    let present =
+        present.filter(|it| it.role.is_some() && it.presence.as_deref() != Some("removed"));
+    let (admins, workers): (Vec<_>, Vec<_>) =
+        present.partition(|it| it.role == Some(MemberRole::Admin));
+    if !workers.is_empty() && matches!(admins[..], [only] if only.node.id == node.id) {
+        output::note(&format!(
+            "{} is the only admin, so the cluster cannot be changed without it; before you delete its data directory, \
+             start it again and run `starling trust grant NODE --role admin`",
+            output::plain(node.label())
+        ));
+    }
 }
 
 /// Prints the number of remaining tasks until the node has left. The client's own daemon stops responding instead.

@@ -112,6 +112,8 @@ async fn a_removed_admin_no_longer_counts() {
         .await
         .fails(1);
     assert!(error.contains("only admin"), "{error}");
+    let leave = world.cli(0, &["leave"]).await;
+    assert!(leave.err.contains("node-0 is the only admin"), "{leave:?}");
     world.end().await;
 }
 
