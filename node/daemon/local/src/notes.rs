@@ -35,6 +35,11 @@ impl Notes {
             .clones
             .iter()
             .filter(|(_, it)| it.0.elapsed() < CLONE_TTL);
-        recent.map(|(node, (_, text))| format!("node {}: {text}", node.short()))
+        recent.map(|(node, (_, text))| {
+            format!(
+                "node {}, within the last five minutes: {text}",
+                node.short()
+            )
+        })
     }
 }
