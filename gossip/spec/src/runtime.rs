@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use self::networks::POD_NETWORK;
 pub use self::networks::{Alias, CLUSTER_DOMAIN, NetworkOptions, PortMap, subnet};
 use crate::container::MAX_LISTED;
 use crate::error::SpecError;

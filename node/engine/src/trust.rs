@@ -5,7 +5,7 @@ mod eligibility;
 pub(crate) use eligibility::{Restrictions, has_excluded_nodes, is_restricted, obstacle};
 #[doc(hidden)]
 pub use eligibility::{
-    check_isolatable, could_isolate, could_run, isolation_constraint, ungranted,
+    check_isolatable, could_isolate, could_run, isolation_constraint, shares_pod_network, ungranted,
 };
 use serde::{Deserialize, Serialize};
 pub use starling_gossip::trust::*;

@@ -11,6 +11,9 @@ use crate::error::SpecError;
 
 /// The DNS domain of Kubernetes Services.
 pub const CLUSTER_DOMAIN: &str = "cluster.local";
+/// The network that the pods of all projects share, unless their project is isolated.
+#[doc(hidden)]
+pub const POD_NETWORK: &str = "kubernetes";
 /// Maximum length of a dotted name, in bytes.
 const MAX_DOMAIN: usize = 253;
 /// Maximum number of a container's aliases that have a port map or are longer than a host name.

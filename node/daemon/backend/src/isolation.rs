@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use starling_api::{ApiError, JobSummary};
 use starling_engine::Engine;
-use starling_engine::trust::{check_isolatable, could_isolate};
+use starling_engine::trust::{check_isolatable, could_isolate, shares_pod_network};
 use starling_http::Backend as _;
 use starling_placement::constraint::CONTAINERS_LABEL;
 use starling_request::spec_from_request;
@@ -36,8 +36,9 @@ fn listed(names: &BTreeSet<String>) -> String {
 }
 
 impl Cluster {
-    /// Refuses if a job's tasks could not start again once its project is isolated.
-    async fn check_isolatable(&self, job: &JobSummary) -> Result<(), ApiError> {
+    /// Refuses if a job's tasks could not start again once its project is isolated. Returns whether the job must be
+    /// applied again.
+    async fn check_isolatable(&self, job: &JobSummary) -> Result<bool, ApiError> {
         let (name, mut request) = (
             job.qualified_name(),
             self.job(job.id.parse()?, false).await?.spec,
@@ -50,12 +51,13 @@ impl Cluster {
                 error.remedy,
             )
         })?;
+        let is_pod = shares_pod_network(&spec);
         let has_node = self.local.read(move |engine| {
             let mut nodes = engine.gossip().members().filter_map(|it| it.fixed);
             nodes.any(|fixed| could_isolate(&fixed.labels, &spec))
         });
         match has_node.await? {
-            true => Ok(()),
+            true => Ok(is_pod),
             false => Err(impossible(
                 format!("{name} could not start again, because none of its nodes can isolate it"),
                 "the log of each node gives the reason; or stop the job first",
@@ -75,11 +77,14 @@ impl Cluster {
         {
             return Ok(Vec::new());
         }
-        let (unable, mut open) = (self.local.read(unable_nodes).await?, BTreeSet::new());
+        let unable = self.local.read(unable_nodes).await?;
+        let (mut open, mut pods) = (BTreeSet::new(), BTreeSet::new());
         for job in self.jobs().await?.items {
             if job.project == project && !project.is_empty() && !job.state.is_over() {
-                self.check_isolatable(&job).await?;
-                open.insert(job.qualified_name());
+                match self.check_isolatable(&job).await? {
+                    true => pods.insert(job.qualified_name()),
+                    false => open.insert(job.qualified_name()),
+                };
             }
         }
         self.members().isolate(project).await?;
@@ -88,6 +93,12 @@ impl Cluster {
             warnings.push(format!(
                 "running tasks are not isolated until they restart; run `starling restart` for {}",
                 listed(&open)
+            ));
+        }
+        if !pods.is_empty() {
+            warnings.push(format!(
+                "pods share one network until their manifests are applied again; run `starling apply` for {}",
+                listed(&pods)
             ));
         }
         if !unable.is_empty() {

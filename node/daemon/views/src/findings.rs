@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use starling_api::{Answer, HealthLevel, JobSummary, NodeRef, NodeState, NodeView, Problem};
+use starling_engine::trust::shares_pod_network;
 use starling_engine::{Engine, JobState};
 use starling_wire::declared::Phase;
 use starling_wire::{JobId, labels};
@@ -37,6 +38,17 @@ impl NodeFindings {
         for job in acting.filter(|job| {
             !job.is_scaled_to_zero() && job.spec.run_of.is_none() && !engine.is_replaced(job.id)
         }) {
+            if engine.roster().project_user(&job.spec.project).is_some()
+                && shares_pod_network(&job.spec)
+                && let Some(name) = names::qualified(&job.spec.project, &job.spec.name)
+            {
+                let text = format!(
+                    "{name} is not isolated, because it shares the network of all pods; apply its manifest again"
+                );
+                found
+                    .problems
+                    .push((HealthLevel::Warning, Some(job.id), text));
+            }
             found.published.extend(
                 job.spec
                     .published()

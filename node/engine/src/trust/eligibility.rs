@@ -8,6 +8,7 @@ use starling_gossip::Gossip;
 use starling_placement::select::Exclusion;
 use starling_placement::{Constraint, Operator};
 use starling_wire::labels::ISOLATION;
+use starling_wire::runtime::POD_NETWORK;
 use starling_wire::{JobSpec, NodeId, SpecError};
 
 const NAME: &str = "name";
@@ -139,6 +140,12 @@ pub fn isolation_constraint(spec: &JobSpec) -> Constraint {
 /// Whether a node with these declared labels meets a job's constraints, and could isolate its tasks.
 pub fn could_isolate(labels: &Labels, spec: &JobSpec) -> bool {
     meets(labels, spec) && isolates(labels, spec.container.is_some())
+}
+
+/// Whether a job is on the network of all projects' pods, where isolation does not filter its traffic.
+pub fn shares_pod_network(spec: &JobSpec) -> bool {
+    let container = spec.container.as_ref();
+    container.is_some_and(|it| it.runtime.networks.contains_key(POD_NETWORK))
 }
 
 /// Refuses the settings that cannot work in an isolated project.

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use starling_runner::launch::Launch;
+use starling_wire::runtime::POD_NETWORK;
 use starling_wire::{Container, Runtime};
 use tokio::net::UnixStream;
 
@@ -69,7 +70,9 @@ pub(super) async fn confine(
         return Err(refused(IsolationError::Runtime));
     }
     let mut bridges = BTreeSet::new();
-    for network in networks::own(&container.runtime) {
+    // Rules apply to a whole bridge, and the pods of other projects use that one.
+    let own = networks::own(&container.runtime).into_iter();
+    for network in own.filter(|it| it != POD_NETWORK) {
         bridges.insert(networks::bridge(shared, client, &network).await?);
     }
     let has_systemd = client.can.cgroups == Some(CgroupDriver::Systemd);

@@ -9,7 +9,7 @@ use super::scheduling::has_labels;
 use crate::budget::{VALUE, size};
 
 /// The network that all pods join.
-pub const NETWORK: &str = "kubernetes";
+pub const NETWORK: &str = starling_spec::runtime::POD_NETWORK;
 const DOMAIN: &str = "svc.cluster.local";
 
 /// Returns the domain of a namespace's Services. A project name may have characters that DNS does not allow.

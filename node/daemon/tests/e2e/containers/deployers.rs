@@ -76,6 +76,31 @@ async fn run(
 }
 
 #[tokio::test]
+async fn pods_are_reported_until_they_leave_the_shared_network() {
+    let Some(wires) = isolation::network(1) else {
+        return;
+    };
+    let Some((world, _runtimes)) = machines(&wires, 1, &isolation::FLAGS).await else {
+        return;
+    };
+    let site = Site {
+        world,
+        wires,
+        image: PrivateRuntime::job("").image,
+    };
+    let keys = json!({"networks": {"kubernetes": []}});
+    site.start("shop/web", "true", keys).await;
+    let set = site
+        .world
+        .cli(0, &words("project set shop --isolated"))
+        .await;
+    assert!(set.err.contains("`starling apply` for shop/web"), "{set:?}");
+    let status = site.world.cli(0, &["status"]).await.out;
+    assert!(status.contains("shop/web is not isolated"), "{status}");
+    site.end().await;
+}
+
+#[tokio::test]
 async fn a_deployer_applies_ordinary_files_in_an_isolated_project() {
     let Some(wires) = isolation::network(1) else {
         return;
