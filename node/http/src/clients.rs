@@ -47,7 +47,7 @@ pub(crate) struct Slot {
     clients: Clients,
     address: IpAddr,
     id: u64,
-    /// Cancelled when the connection must give way.
+    /// Cancelled when the connection is evicted.
     pub(crate) evicted: CancellationToken,
 }
 

@@ -112,7 +112,7 @@ impl Server {
         self.serve(stream, Transport::Unix { user }, None).await
     }
 
-    /// Serves a TCP connection until it ends or must give way to another.
+    /// Serves a TCP connection until it ends or is evicted.
     pub(crate) async fn serve_tcp(self, stream: TcpStream, slot: Slot) -> io::Result<()> {
         let evicted = slot.evicted.clone();
         let served = evicted.run_until_cancelled(self.negotiate(stream, slot));

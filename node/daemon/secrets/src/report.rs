@@ -1,4 +1,4 @@
-//! What `status` and `expel` report about secrets.
+//! The reports about secrets for `status` and `expel`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

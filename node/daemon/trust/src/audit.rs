@@ -114,7 +114,7 @@ impl Audit {
     }
 }
 
-/// Sorts records by time, and retains the newest `limit`. Only the newest refusals take the place of changes.
+/// Sorts records by time, and retains the newest `limit`. Only the newest refusals displace changes.
 pub(crate) fn keep_newest(records: &mut Vec<AuditRecord>, limit: u32) {
     let limit = limit as usize;
     records.sort_by_key(|record| record.at_ms);

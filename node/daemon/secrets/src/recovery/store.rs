@@ -27,7 +27,7 @@ const KEYS: &str = "keys";
 /// Maximum number of those keys. Older ones are forgotten.
 pub(super) const MAX_KEYS: usize = 16;
 
-/// What a backup node has, without the values.
+/// The metadata of the backups on a node.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Inventory {
     pub(super) manifests: Vec<Signed>,
