@@ -6,7 +6,7 @@ use std::{fs, io, thread};
 use nix::sched::{CloneFlags, unshare};
 use starling_runner::project::PROJECT_USERS;
 use starling_runner::{cgroup, private_mounts};
-use tokio::runtime::Handle;
+use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
 use super::rules::{self, Access};
@@ -25,10 +25,12 @@ impl IsolationSupport {
     /// Tries each part in new namespaces, so that the machine's firewall and mounts remain untouched.
     pub async fn probe() -> Self {
         let (sender, receiver) = oneshot::channel();
-        let runtime = Handle::current();
         // The namespaces end with this thread.
         let _ = thread::Builder::new().spawn(move || {
-            let common = runtime.block_on(probe_common());
+            // The thread can outlive the caller's runtime, for example after a failed start.
+            let common = Builder::new_current_thread().enable_all().build();
+            let common = common.map_err(IsolationError::Namespace);
+            let common = common.and_then(|runtime| runtime.block_on(probe_common()));
             let processes = probe_processes();
             let _ = sender.send(Self { common, processes });
         });
