@@ -7,8 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -105,8 +104,8 @@ type Open = (SocketAddrV4, AbortOnDropHandle<()>);
 pub struct ForProcesses {
     proxies: Proxies,
     open: Arc<Mutex<BTreeMap<Named, Open>>>,
-    /// Whether a proxy for a running task could not be started at the last check.
-    is_blocked: Arc<AtomicBool>,
+    /// The proxies that running tasks need, and that could not be started at the last check.
+    blocked: Arc<Mutex<BTreeSet<Named>>>,
 }
 
 impl ForProcesses {
@@ -114,7 +113,7 @@ impl ForProcesses {
         Self {
             proxies,
             open: Arc::default(),
-            is_blocked: Arc::default(),
+            blocked: Arc::default(),
         }
     }
 
@@ -127,7 +126,11 @@ impl ForProcesses {
     ) -> Result<Vec<(String, SocketAddrV4)>, ListenError> {
         let variable = |named: Named| {
             let address = match self.start(&named) {
-                Err(error) if error.cause.kind() == io::ErrorKind::AddrInUse => {
+                // Running tasks cannot follow a change of the address.
+                Err(error)
+                    if error.cause.kind() == io::ErrorKind::AddrInUse
+                        && !self.blocked().contains(&named) =>
+                {
                     let file = self.conflict_file(&named);
                     let saved = file
                         .parent()
@@ -145,7 +148,11 @@ impl ForProcesses {
 
     /// The port of the proxies, if one that a running task needs cannot listen.
     pub fn blocked_port(&self) -> Option<u16> {
-        self.is_blocked.load(Ordering::Relaxed).then_some(PORT)
+        (!self.blocked().is_empty()).then_some(PORT)
+    }
+
+    fn blocked(&self) -> MutexGuard<'_, BTreeSet<Named>> {
+        self.blocked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn conflict_file(&self, named: &Named) -> PathBuf {
@@ -187,49 +194,52 @@ impl ForProcesses {
     /// Starts the proxies for tasks from an earlier daemon, and stops those that no local job names any more.
     pub(crate) async fn keep(self) {
         let isolated = Arc::clone(self.proxies.directory().local().isolated());
-        let (mut idle, mut failing) = (BTreeSet::new(), BTreeSet::new());
+        let mut idle = BTreeSet::new();
         loop {
             let isolated = Arc::clone(&isolated);
             let read = move |engine: &Engine| in_use(engine, &isolated);
             if let Ok(named) = self.proxies.directory().engine().read(read).await {
-                let logged = std::mem::take(&mut failing);
-                for service in &named {
-                    if let Err(error) = self.start(service) {
-                        if !logged.contains(service) {
+                let mut failing = BTreeSet::new();
+                for (service, is_running) in &named {
+                    if let Err(error) = self.start(service)
+                        && *is_running
+                    {
+                        if !self.blocked().contains(service) {
                             tracing::warn!("{error}");
                         }
                         failing.insert(service.clone());
                     }
                 }
-                self.is_blocked
-                    .store(!failing.is_empty(), Ordering::Relaxed);
+                *self.blocked() = failing;
                 let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
                 // Stop a proxy only after two idle checks, because a job that just started may be missing from this
                 // read.
-                open.retain(|service, _| named.contains(service) || !idle.contains(service));
+                open.retain(|service, _| named.contains_key(service) || !idle.contains(service));
                 idle = open.keys().cloned().collect();
-                idle.retain(|service| !named.contains(service));
+                idle.retain(|service| !named.contains_key(service));
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// The services that the processes on this node name.
-fn in_use(engine: &Engine, isolated: &IsolatedTasks) -> BTreeSet<Named> {
-    let mut named = BTreeSet::new();
+/// The services that the processes on this node name, each with whether one of those processes runs.
+fn in_use(engine: &Engine, isolated: &IsolatedTasks) -> BTreeMap<Named, bool> {
+    let mut named = BTreeMap::new();
     for hosted in engine.hosted() {
         let Some(job) = hosted.spec.filter(|job| !job.services.is_empty()) else {
             continue;
         };
         let user = engine.roster().project_user(&job.project);
-        named.extend(Named::all(job, user));
+        for service in Named::all(job, user) {
+            named.entry(service).or_insert(false);
+        }
         // Tasks from before the project's isolation have the usual addresses.
-        let mut tasks = engine
-            .held()
-            .filter(|it| it.task.job == hosted.job && it.runs);
-        if user.is_some() && tasks.any(|it| isolated.project_user((it.task, it.epoch)).is_none()) {
-            named.extend(Named::all(job, None));
+        let tasks = engine.held();
+        let tasks = tasks.filter(|it| it.task.job == hosted.job && it.runs);
+        let users = tasks.map(|it| user.and_then(|_| isolated.project_user((it.task, it.epoch))));
+        for user in users.collect::<BTreeSet<_>>() {
+            named.extend(Named::all(job, user).map(|service| (service, true)));
         }
     }
     named

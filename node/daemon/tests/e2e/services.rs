@@ -101,6 +101,48 @@ async fn a_process_reaches_a_service_wherever_it_runs() {
     world.end().await;
 }
 
+/// Waits until `status` shows, or no longer shows, that the processes of a member cannot reach their services.
+async fn shows_conflict(world: &World, at: usize, is_shown: bool) {
+    let problem = format!("processes on node-{at} cannot reach their services");
+    until("the status has changed", SOON, async || {
+        let text = world.cli(at, &["status"]).await.out;
+        (text.contains(&problem) == is_shown)
+            .then_some(())
+            .ok_or(text)
+    })
+    .await;
+}
+
+async fn answers(at: SocketAddr) {
+    let answer = until("the proxy answers", SOON, async || {
+        ask(at, "hello").await.map_err(|error| error.to_string())
+    });
+    assert_eq!(answer.await, "hello");
+}
+
+#[tokio::test]
+async fn a_new_task_does_not_take_the_address_from_running_ones() {
+    let mut world = World::of(1).await;
+    let name = format!("queue-{}", std::process::id());
+    let (job, client) = (service(&name, echo().await), world.client(0));
+    client.submit(&job).await.unwrap();
+    let usual = address(&world, 0, &name).await;
+    world.noted(0).await;
+    world.fleet.kill_all(true);
+    let other_program = TcpListener::bind(usual).await.unwrap();
+    world.boot(0).await;
+    shows_conflict(&world, 0, true).await;
+    let job = JobRequest {
+        services: vec![name],
+        ..JobRequest::new(["true"])
+    };
+    let job = world.client(0).submit(&job).await.unwrap().job;
+    assert_eq!(world.over(0, &job).await.summary.succeeded, 0);
+    drop(other_program);
+    answers(usual).await;
+    world.end().await;
+}
+
 #[tokio::test]
 async fn daemons_on_one_machine_keep_separate_addresses() {
     let mut world = World::of(2).await;
@@ -119,20 +161,9 @@ async fn daemons_on_one_machine_keep_separate_addresses() {
     world.fleet.kill_all(true);
     let other_program = TcpListener::bind(second).await.unwrap();
     world.boot(1).await;
-    let status = async |is_blocked| {
-        let text = world.cli(1, &["status"]).await.out;
-        (text.contains("processes on node-1 cannot reach their services") == is_blocked)
-            .then_some(())
-            .ok_or(text)
-    };
-    until("the conflict is shown", SOON, async || status(true).await).await;
+    shows_conflict(&world, 1, true).await;
     drop(other_program);
-    until("the conflict ends", SOON, async || status(false).await).await;
-    let answer = until("the proxy answers", SOON, async || {
-        ask(second, "hello")
-            .await
-            .map_err(|error| error.to_string())
-    });
-    assert_eq!(answer.await, "hello");
+    shows_conflict(&world, 1, false).await;
+    answers(second).await;
     world.end().await;
 }
