@@ -39,10 +39,16 @@ impl NodeService {
         if !self.secrets.may_serve_tls() {
             found.host_without_key = self.ingress.uncertified_host();
         }
+        let is_expelled = self.handle.roster().borrow().is_expelled(&self.net.node());
         let notes = self.handle.notes();
         found
             .problems
             .extend(notes.clones().map(|text| (HealthLevel::Error, None, text)));
+        // An expelled node that has the entry reports that already.
+        let refusal = notes.refusal.clone().filter(|_| !is_expelled);
+        found
+            .problems
+            .extend(refusal.map(|text| (HealthLevel::Error, None, text)));
         found.has_proxy = notes
             .proxy_polled_at
             .is_some_and(|at| at.elapsed() < PROXY_TTL);

@@ -19,6 +19,8 @@ pub struct Notes {
     pub failed_checks: BTreeMap<((TaskId, Epoch), bool), String>,
     /// For each node ID that two daemons share, when that was last seen, and the message.
     clones: BTreeMap<NodeId, (Instant, String)>,
+    /// Why a member refused this node, unless a later handshake has succeeded.
+    pub refusal: Option<String>,
     /// When an external proxy last read the published names.
     pub proxy_polled_at: Option<Instant>,
 }
@@ -41,5 +43,26 @@ impl Notes {
                 node.short()
             )
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_clone_is_reported_once_until_it_has_not_been_seen_for_a_while() {
+        let (mut notes, node) = (Notes::default(), NodeId([1; 32]));
+        notes.note_clone(node, "first".into());
+        tokio::time::advance(CLONE_TTL / 2).await;
+        notes.note_clone(node, "second".into());
+        tokio::time::advance(CLONE_TTL / 2).await;
+        let reports = Vec::from_iter(notes.clones());
+        assert!(
+            matches!(&reports[..], [only] if only.ends_with("second")),
+            "{reports:?}"
+        );
+        tokio::time::advance(CLONE_TTL / 2).await;
+        assert_eq!(notes.clones().count(), 0);
     }
 }

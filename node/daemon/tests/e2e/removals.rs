@@ -31,7 +31,7 @@ async fn removals_survive_the_demotion_of_their_signer_while_it_is_off() {
     let mut world = World::with(3, &words("--api 127.0.0.1:0")).await;
     cli(&world, 0, "user add friend --role viewer --token").await;
     lists_user(&world, 1, "friend", true).await;
-    for at in 0..2 {
+    for at in 0..3 {
         world.has_address_book(at).await;
         world.keep_address(at).await;
     }
@@ -58,6 +58,12 @@ async fn removals_survive_the_demotion_of_their_signer_while_it_is_off() {
         status.contains("expelled") && status.contains("node-2"),
         "{status}"
     );
+    world.boot(2).await;
+    until("the suspended node knows", SOON, async || {
+        let status = world.cli(2, &["status"]).await.out;
+        status.contains("is suspended").then_some(()).ok_or(status)
+    })
+    .await;
     cli(&world, 0, "expel node-2").await;
     member_when(&world, 1, "node-2", |it| {
         it.admission == Admission::Expelled

@@ -81,7 +81,7 @@ pub(super) async fn run<'a>(
         false => handshake.respond().await?,
     };
     let is_listed = membership.is_listed(&membership.0.me);
-    match verdicts {
+    let outcome = match verdicts {
         (Verdict::Denied(denial), _) => Err(handshake.refusing(denial)),
         (Verdict::Expelled(_), _) => Err(handshake.refusing(Denial::Expelled)),
         (_, Verdict::Denied(denial)) => Err(handshake.refused(denial)),
@@ -91,7 +91,8 @@ pub(super) async fn run<'a>(
         (Verdict::Member, Verdict::Unknown(known)) if is_listed => handshake.present(known).await,
         (_, Verdict::Unknown(_)) if is_listed => Err(handshake.refusing(Denial::NotListed)),
         (_, Verdict::Unknown(_)) => Err(handshake.refused(Denial::NotListed)),
-    }
+    };
+    outcome.inspect(|()| handshake.daemon.handle.notes().refusal = None)
 }
 
 impl Handshake<'_> {
@@ -264,7 +265,12 @@ impl Handshake<'_> {
     /// The peer refuses this node. The peer may lie, so nothing is changed but the report.
     fn refused(&self, denial: Denial) -> Rejection {
         let roster = self.membership.roster();
-        match roster.member(&self.peer) {
+        let member = roster.member(&self.peer);
+        if member.is_some() && matches!(denial, Denial::Suspended | Denial::Expelled) {
+            let text = format!("node {} refuses this node: {denial}", self.peer.short());
+            self.daemon.handle.notes().refusal = Some(text);
+        }
+        match member {
             Some(_) if denial == Denial::Expelled => self.membership.report_expulsion(),
             None if roster.genesis().is_some() => return self.refusing(Denial::NotListed),
             _ => {}
