@@ -2,9 +2,8 @@
 
 use serde_json::json;
 
-use super::names::machines;
-use super::private_runtime::PrivateRuntime;
-use crate::isolation::{self, Site};
+use super::isolation::site;
+use crate::isolation::Site;
 use crate::sharing::words;
 use crate::world::{CommandResult, program};
 
@@ -77,16 +76,8 @@ async fn run(
 
 #[tokio::test]
 async fn pods_are_reported_until_they_leave_the_shared_network() {
-    let Some(wires) = isolation::network(1) else {
+    let Some((site, _runtimes)) = site(1).await else {
         return;
-    };
-    let Some((world, _runtimes)) = machines(&wires, 1, &isolation::FLAGS).await else {
-        return;
-    };
-    let site = Site {
-        world,
-        wires,
-        image: PrivateRuntime::job("").image,
     };
     let keys = json!({"networks": {"kubernetes": []}});
     site.start("shop/web", "true", keys).await;
@@ -102,16 +93,8 @@ async fn pods_are_reported_until_they_leave_the_shared_network() {
 
 #[tokio::test]
 async fn a_deployer_applies_ordinary_files_in_an_isolated_project() {
-    let Some(wires) = isolation::network(1) else {
+    let Some((site, _runtimes)) = site(1).await else {
         return;
-    };
-    let Some((world, _runtimes)) = machines(&wires, 1, &isolation::FLAGS).await else {
-        return;
-    };
-    let site = Site {
-        world,
-        wires,
-        image: PrivateRuntime::job("").image,
     };
     let token = async |project: &str| {
         let line = format!("user add {project} --role deployer --project {project} --token");

@@ -6,7 +6,7 @@ use super::names::machines;
 use super::private_runtime::PrivateRuntime;
 use crate::isolation::{self, Site};
 
-async fn site(nodes: usize) -> Option<(Site, Vec<PrivateRuntime>)> {
+pub(super) async fn site(nodes: usize) -> Option<(Site, Vec<PrivateRuntime>)> {
     let wires = isolation::network(nodes)?;
     let (world, runtimes) = machines(&wires, nodes, &isolation::FLAGS).await?;
     let image = PrivateRuntime::job("").image;
