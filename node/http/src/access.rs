@@ -7,7 +7,6 @@
 
 mod caller;
 mod checks;
-mod hosts;
 mod job;
 pub(crate) mod routes;
 
@@ -15,7 +14,7 @@ use starling_api::{ApiError, CredentialKind, JobDetail, Permission, UserRole, ch
 use starling_request::spec_from_request;
 
 pub(crate) use caller::{Caller, Identity};
-pub(crate) use checks::Checks;
+pub(crate) use checks::{Checks, Reserved};
 use routes::{Access, JobUse};
 
 use crate::backend::TaskRef;
@@ -24,14 +23,22 @@ use crate::state::App;
 /// Maximum number of earlier versions that are checked before a deployer's rollback.
 const MAX_VERSIONS: usize = 64;
 
-/// Checks that the caller may use a route. `object` is the path parameter. If it was looked up, the result is its ID,
-/// which the handler must use, because a name can refer to another job a moment later.
+/// A permitted request.
+#[derive(Default)]
+pub(crate) struct Permitted {
+    /// The ID of the object, if it was looked up. The handler must use it, because a name can refer to another job a
+    /// moment later.
+    pub(crate) id: Option<String>,
+    pub(crate) hosts: Reserved,
+}
+
+/// Checks that the caller may use a route. `object` is the path parameter.
 pub(crate) async fn authorize(
     app: &App,
     caller: &Caller,
     access: Access,
     object: &str,
-) -> Result<Option<String>, ApiError> {
+) -> Result<Permitted, ApiError> {
     let is_invited = caller.user().kind == CredentialKind::Invite;
     if is_invited != (access == Access::Invited) {
         let text = match is_invited {
@@ -56,7 +63,10 @@ pub(crate) async fn authorize(
                 let node = app.backend.health().await?.node;
                 let nodes = app.backend.nodes().await?.items;
                 return match choose_node(object, &nodes)?.id == node.id {
-                    true => Ok(Some(node.id)),
+                    true => Ok(Permitted {
+                        id: Some(node.id),
+                        ..Permitted::default()
+                    }),
                     false => Err(refusal),
                 };
             }
@@ -76,21 +86,21 @@ pub(crate) async fn authorize(
             }
             if role == UserRole::Deployer {
                 let is_task = matches!(access, Access::Task(_));
-                return use_job(app, caller, used, object, is_task).await.map(Some);
+                return use_job(app, caller, used, object, is_task).await;
             }
         }
     }
-    Ok(None)
+    Ok(Permitted::default())
 }
 
-/// Checks a deployer's use of an existing job or task, and returns its ID.
+/// Checks a deployer's use of an existing job or task.
 async fn use_job(
     app: &App,
     caller: &Caller,
     used: JobUse,
     object: &str,
     is_task: bool,
-) -> Result<String, ApiError> {
+) -> Result<Permitted, ApiError> {
     let (job, index) = match is_task {
         true => object
             .parse()
@@ -118,7 +128,10 @@ async fn use_job(
         check_existing(&mut checks, &version).await?;
         earlier = version.summary.update;
     }
-    Ok(job.summary.id + &index)
+    Ok(Permitted {
+        id: Some(job.summary.id + &index),
+        hosts: checks.reserve_hosts().await?,
+    })
 }
 
 /// Refuses a job that an admin has put into the deployer's project with settings that the deployer lacks, and one whose

@@ -18,7 +18,7 @@ use starling_api::authority::{Proof, TICKET_HEADER};
 use starling_api::{ApiError, AuditRecord, Credential, CredentialKind, codes};
 
 use crate::access::routes::{self, Access, Audited};
-use crate::access::{Caller, Identity, authorize};
+use crate::access::{Caller, Identity, Permitted, authorize};
 pub(crate) use crate::connection::Via;
 use crate::connection::{Peer, Transport};
 use crate::extract::Segment;
@@ -95,7 +95,8 @@ async fn serve(
             Some(_) => ApiError::internal("the route declares no role"),
         });
     };
-    if let Some(id) = authorize(app, caller, access, &entry.object).await? {
+    let Permitted { id, hosts: _hosts } = authorize(app, caller, access, &entry.object).await?;
+    if let Some(id) = id {
         request.extensions_mut().insert(Segment(id));
     }
     request.extensions_mut().insert(caller.clone());

@@ -7,7 +7,9 @@ use starling_api::{ApiError, DeclaredProject, DeclaredState, RevisionView, codes
 use starling_content::Hold;
 use starling_engine::declared::{Apply, Change, Edit, Progress, Provenance, name_of};
 use starling_engine::{Engine, Step};
-use starling_http::backend::projects::{ProjectChange, Projects, Response, about_job};
+use starling_http::backend::projects::{
+    HostReservation, ProjectChange, ProjectHost, Projects, Response, about_job,
+};
 use starling_request::{request_from_spec, spec_from_request};
 use starling_views::declared as views;
 use starling_wire::declared::{Name, Transition};
@@ -108,6 +110,10 @@ impl Projects for Cluster {
             })
         };
         Box::pin(async move { self.local.read(change).await? })
+    }
+
+    fn reserve_hosts(&self, hosts: Vec<ProjectHost>) -> Response<'_, HostReservation> {
+        Box::pin(self.host_reservation(hosts))
     }
 
     fn fetch_source(&self, source: Digest) -> Response<'_, ()> {

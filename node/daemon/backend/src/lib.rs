@@ -31,6 +31,7 @@ mod node_service;
 pub mod notify;
 mod offers;
 mod performance;
+mod published_hosts;
 mod removal;
 mod runs;
 mod secrets;
@@ -63,6 +64,7 @@ pub use exec::Sessions;
 pub use forget::forget;
 pub use keys::Keys;
 pub use node_service::NodeService;
+pub use published_hosts::ReservedHosts;
 pub use serve::serve;
 
 /// This node's access to the whole cluster.

@@ -32,6 +32,7 @@ use super::metrics;
 pub struct NodeService {
     pub handle: Handle,
     pub keys: crate::Keys,
+    pub reserved_hosts: crate::ReservedHosts,
     /// The output of this node's tasks.
     pub logs: Logs,
     /// The canary's latest pressure reading.

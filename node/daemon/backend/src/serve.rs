@@ -148,6 +148,7 @@ plain_calls! {
     MissingPaths(paths) => crate::snapshot::missing_paths(paths),
     Findings { declared } => local.findings(declared),
     JobsOf(node) => local.read(move |engine| starling_views::exposure::jobs_of(engine, node)),
+    PendingHosts => local.pending_hosts(),
     FailedChecks => ready(Ok(local.failed_checks())),
     RemoveJob(job) => local.remove_job(job),
     Projects => local.read(sharing::projects),

@@ -17,6 +17,9 @@ use super::secrets::SecretCall;
 use super::{IngressRequest, PeerRequest, VolumeRequest};
 use crate::batch::BatchRequest;
 
+/// Pairs of a project and a host: those that requests in progress have reserved, and those of declared services.
+pub type PendingHostList = (Vec<(String, String)>, Vec<(String, String)>);
+
 /// A request with its reply type, which binds both the caller and the server.
 ///
 /// ```
@@ -119,6 +122,7 @@ calls! {
     pub Snapshot -> SnapshotPart;
     pub Findings { declared: bool } -> NodeFindings;
     pub JobsOf(node: NodeId) -> Vec<(String, bool)>;
+    pub PendingHosts -> PendingHostList;
     pub FailedChecks -> Vec<(TaskId, String)>;
     pub RemoveJob(job: JobId) -> ();
     pub Requirements -> Vec<JobRequirements>;

@@ -179,6 +179,8 @@ pub enum PeerRequest {
     MissingPaths(Vec<String>),
     /// The jobs in the node's records that another node may have had. Since version 14.
     JobsOf(NodeId),
+    /// The hosts that projects are about to publish, as far as the node knows. Since version 14.
+    PendingHosts,
 }
 
 /// A request to a node that stores a volume's data.

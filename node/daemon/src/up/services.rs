@@ -7,7 +7,9 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand_chacha::ChaCha12Rng;
 use starling_api::CHAOS_LABEL;
-use starling_backend::{Cluster, Keys, NodeService, Sessions, forget, notify, serve};
+use starling_backend::{
+    Cluster, Keys, NodeService, ReservedHosts, Sessions, forget, notify, serve,
+};
 use starling_cli::CliError;
 use starling_driver::Journal;
 use starling_driver::driver::{Driver, JoinState, Parts};
@@ -138,6 +140,7 @@ pub(super) async fn run(
     };
     let local = NodeService {
         keys: Keys::default(),
+        reserved_hosts: ReservedHosts::default(),
         audit: audit.clone(),
         api: ApiAddress {
             bound: listeners.tcp_addr(),

@@ -58,6 +58,7 @@ mod power;
 mod problems;
 mod profile;
 mod progress;
+mod published_hosts;
 mod released;
 mod removals;
 mod resizing;

@@ -10,7 +10,7 @@ use crate::browser::Browser;
 use crate::sharing::words;
 use crate::world::{CommandResult, SOON, World, finish, starling, start, until};
 
-async fn world(count: usize) -> World {
+pub(crate) async fn world(count: usize) -> World {
     World::with(count, &words("--api 127.0.0.1:0")).await
 }
 
@@ -50,7 +50,7 @@ pub(crate) async fn add_context(world: &World, name: &str, line: &str) -> Comman
     finish(child).await
 }
 
-fn job(keys: Value) -> JobRequest {
+pub(crate) fn job(keys: Value) -> JobRequest {
     let mut job = json!({"project": "shop", "restart": "always", "command": ["sleep", "1000"]});
     let keys = keys.as_object().unwrap().clone();
     job.as_object_mut().unwrap().extend(keys);
@@ -58,7 +58,7 @@ fn job(keys: Value) -> JobRequest {
 }
 
 #[track_caller]
-fn is_forbidden<T: std::fmt::Debug>(result: Result<T, ClientError>, text: &str) {
+pub(crate) fn is_forbidden<T: std::fmt::Debug>(result: Result<T, ClientError>, text: &str) {
     let error = result.unwrap_err();
     let is_forbidden = error.api().is_some_and(|it| it.code == codes::FORBIDDEN);
     assert!(is_forbidden && error.to_string().contains(text), "{error}");
@@ -73,7 +73,7 @@ async fn apply(client: &Client, request: &DeployRequest) -> Result<(), ClientErr
     Ok(())
 }
 
-async fn deployer(world: &World, flags: &str) -> (String, Client) {
+pub(crate) async fn deployer(world: &World, flags: &str) -> (String, Client) {
     let token = add_user(
         world,
         &format!("{flags} --role deployer --allow processes --token"),
@@ -155,76 +155,6 @@ async fn a_file_that_a_deployer_may_not_apply_changes_nothing() {
             .contains("file:3: the files are too large"),
         "{error}"
     );
-}
-
-#[tokio::test]
-async fn a_host_belongs_to_one_project_unless_an_admin_shares_it() {
-    let world = world(1).await;
-    let admin = world.client(0);
-    let (_, shop) = deployer(&world, "shop --project shop --host *.example.org --host *").await;
-    let (_, bank) = deployer(&world, "bank --project bank --host *.example.org").await;
-    let (_, blog) = deployer(&world, "blog --project blog --host bank.example.org").await;
-    let publishing = |project: &str, name: &str, route: &str| {
-        job(
-            json!({"project": project, "name": name, "routes": [{"publish": format!("{route}=8080")}]}),
-        )
-    };
-    // No task of this job ever becomes ready.
-    bank.submit(&publishing("bank", "web", "bank.example.org"))
-        .await
-        .unwrap();
-    bank.submit(&publishing("bank", "users", "*.users.example.org/home"))
-        .await
-        .unwrap();
-    for route in [
-        "bank.example.org/login",
-        "BANK.Example.org",
-        "*.example.org/x",
-        "*/x",
-        "a.users.example.org",
-    ] {
-        is_forbidden(
-            shop.submit(&publishing("shop", "web", route)).await,
-            "project `bank` publishes",
-        );
-    }
-    let text = "project = 'shop'\nname = 'a'\ncommand = ['true']\nrestart = 'always'\npublish = 'bank.example.org/a=80'";
-    is_forbidden(
-        shop.plan(&DeployRequest::new(text)).await,
-        "--host bank.example.org",
-    );
-
-    // A host is free when its jobs have finished, and a stopped job cannot take it back.
-    let old = shop
-        .submit(&publishing("shop", "old", "old.example.org"))
-        .await
-        .unwrap()
-        .job;
-    is_forbidden(
-        bank.submit(&publishing("bank", "new", "old.example.org"))
-            .await,
-        "project `shop`",
-    );
-    shop.stop_job(&old).await.unwrap();
-    world.over(0, &old).await;
-    bank.submit(&publishing("bank", "new", "old.example.org"))
-        .await
-        .unwrap();
-    is_forbidden(shop.start_job(&old).await, "project `bank`");
-
-    blog.submit(&publishing("blog", "web", "bank.example.org/blog"))
-        .await
-        .unwrap();
-    admin
-        .submit(&publishing("shop", "web", "bank.example.org/shop"))
-        .await
-        .unwrap();
-    shop.submit(&publishing("shop", "cart", "bank.example.org/cart"))
-        .await
-        .unwrap();
-    bank.submit(&publishing("bank", "api", "bank.example.org/api"))
-        .await
-        .unwrap();
 }
 
 #[tokio::test]

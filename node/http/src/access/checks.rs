@@ -1,5 +1,7 @@
 //! The checks of a deployer's jobs that depend on the other jobs of the cluster.
 
+mod hosts;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, stream};
@@ -8,8 +10,11 @@ use starling_request::spec_from_request;
 use starling_spec::JobSpec;
 use starling_types::JobId;
 
-use super::{Caller, forbidden, hosts, job};
+use super::{Caller, forbidden, job};
+use crate::backend::projects::ProjectHost;
 use crate::state::App;
+
+pub(crate) use hosts::Reserved;
 
 /// Maximum number of jobs that are fetched at a time.
 const CONCURRENT_FETCHES: usize = 16;
@@ -44,7 +49,8 @@ enum Jobs {
     All,
 }
 
-/// Checks the jobs of one request. It asks the cluster for each fact at most once.
+/// Checks the jobs of one request. It asks the cluster for each fact at most once. The last step is
+/// [`Checks::reserve_hosts`].
 pub(crate) struct Checks<'a> {
     app: &'a App,
     caller: &'a Caller,
@@ -53,6 +59,8 @@ pub(crate) struct Checks<'a> {
     projects: Option<Vec<String>>,
     isolated: Option<BTreeSet<String>>,
     names: BTreeMap<(Jobs, String), Names>,
+    /// The hosts that were free, and that the request would give to a project.
+    new_hosts: BTreeSet<ProjectHost>,
 }
 
 impl<'a> Checks<'a> {
@@ -64,6 +72,7 @@ impl<'a> Checks<'a> {
             projects: None,
             isolated: None,
             names: BTreeMap::new(),
+            new_hosts: BTreeSet::new(),
         }
     }
 
@@ -97,44 +106,6 @@ impl<'a> Checks<'a> {
         let hosts: BTreeSet<&String> = spec.published().map(|it| &it.host).collect();
         for host in hosts {
             self.host(&spec.project, host).await?;
-        }
-        Ok(())
-    }
-
-    /// Checks that `project` may publish a host that the caller's grants cover.
-    async fn host(&mut self, project: &str, host: &str) -> Result<(), ApiError> {
-        let user = self.caller.user();
-        let is_granted = !host.starts_with('*') && user.access.hosts.iter().any(|it| it == host);
-        // If the project has the host already, it was the first, or an admin has shared the host with it.
-        if is_granted
-            || self
-                .names_of(Jobs::Unfinished, project)
-                .await?
-                .hosts
-                .contains(host)
-        {
-            return Ok(());
-        }
-        for other in self.foreign_projects().await? {
-            let mut taken = self.names_of(Jobs::Unfinished, &other).await?.hosts.iter();
-            let Some(taken) = taken.find(|taken| hosts::competes(host, taken)) else {
-                continue;
-            };
-            let owner = match other.as_str() {
-                "" => "a job without a project".to_owned(),
-                other => format!("project `{}`", clipped(other)),
-            };
-            let text = format!(
-                "user {} may not publish {host}, because {owner} publishes {taken}",
-                user.name
-            );
-            let remedy = match host.starts_with('*') {
-                true => "publish single names, or ask an admin to submit the job".to_owned(),
-                false => {
-                    format!("use another name, or ask an admin to share it with `--host {host}`")
-                }
-            };
-            return Err(forbidden(text).with_field("publish").with_remedy(remedy));
         }
         Ok(())
     }

@@ -49,7 +49,7 @@ pub(super) fn check_settings(user: &UserView, spec: &JobSpec) -> Result<(), ApiE
     Ok(())
 }
 
-fn may_publish(user: &UserView, host: &str) -> bool {
+pub(super) fn may_publish(user: &UserView, host: &str) -> bool {
     let covers = |pattern: &String| match pattern.strip_prefix('*') {
         Some(suffix) => host.ends_with(suffix),
         None => pattern == host,

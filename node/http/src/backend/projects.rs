@@ -1,7 +1,7 @@
-//! The daemon's side of the routes for declarations.
+//! The daemon's side of the routes for declarations, and of the hosts that projects publish.
 
 use futures::future::BoxFuture;
-use starling_api::{ApiError, DeclaredProject, RevisionView};
+use starling_api::{ApiError, DeclaredProject, NodeRef, RevisionView};
 use starling_spec::JobSpec;
 use starling_types::Digest;
 
@@ -22,6 +22,23 @@ pub struct ProjectChange {
     pub restores: Option<u32>,
 }
 
+/// A project, and a host that it publishes.
+pub type ProjectHost = (String, String);
+
+/// What the admin nodes reported after this node had reserved a request's hosts.
+pub struct HostReservation {
+    /// Ends the reservation when dropped.
+    pub guard: Box<dyn Send + Sync>,
+    /// The hosts of all requests in progress, including this one.
+    pub reserved: Vec<ProjectHost>,
+    /// The hosts of the declared services that should run.
+    pub declared: Vec<ProjectHost>,
+    /// Number of admin nodes.
+    pub admins: usize,
+    /// The admin nodes that did not respond.
+    pub silent: Vec<NodeRef>,
+}
+
 pub trait Projects: Send + Sync {
     fn declared(&self, project: String) -> Response<'_, DeclaredProject>;
     fn declare(&self, change: ProjectChange) -> Response<'_, DeclaredProject>;
@@ -31,6 +48,7 @@ pub trait Projects: Send + Sync {
     fn revision(&self, project: String, number: Option<u32>) -> Response<'_, ProjectChange>;
     /// Brings the files of a revision into this node's store.
     fn fetch_source(&self, source: Digest) -> Response<'_, ()>;
+    fn reserve_hosts(&self, hosts: Vec<ProjectHost>) -> Response<'_, HostReservation>;
 }
 
 /// Adds the position of a job in a declaration to an error's field: `jobs[2]` or `jobs[2].cpu`.

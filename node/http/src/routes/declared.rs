@@ -83,6 +83,7 @@ async fn declare(
             .map_err(|error| about_job(at, error))?;
         change.jobs.push(spec);
     }
+    let _hosts = checks.reserve_hosts().await?;
     change.author = request.source.as_ref().map(|_| caller.name().to_owned());
     if let Some(files) = request.source.filter(|it| !it.is_empty()) {
         let bytes =
@@ -188,6 +189,7 @@ async fn roll_back(
     for spec in &change.jobs {
         checks.job(spec).await?;
     }
+    let _hosts = checks.reserve_hosts().await?;
     change.author = Some(caller.name().to_owned());
     Ok(Json(backend.declare(change).await?))
 }

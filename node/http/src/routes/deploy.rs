@@ -76,6 +76,7 @@ async fn check(
         caller.acts_on(project);
         caller.require_project(project)?;
     }
+    drop(checks.reserve_hosts().await?);
     Ok(Json(checked))
 }
 

@@ -72,7 +72,9 @@ pub(crate) async fn submit(
         .trim_end_matches('/')
         .to_owned();
     caller.acts_on(&name);
-    Checks::new(&app, &caller).job(&spec).await?;
+    let mut checks = Checks::new(&app, &caller);
+    checks.job(&spec).await?;
+    let _hosts = checks.reserve_hosts().await?;
     let submitted = app.backend.submit(spec).await?;
     caller.acts_on(match name.as_str() {
         "" => submitted.job.clone(),

@@ -50,7 +50,7 @@ fn rule(request: &PeerRequest) -> Rule {
         Peer::Submit(_) | Peer::Key(_) | Peer::Start(_) | Peer::Trigger(_) => {
             Rule::Admin("submit jobs")
         }
-        Peer::Content(Content::Hold(_)) => Rule::Admin("submit jobs"),
+        Peer::Content(Content::Hold(_)) | Peer::PendingHosts => Rule::Admin("submit jobs"),
         Peer::StopJob(_) | Peer::StopTask(_) => Rule::Admin("stop jobs"),
         Peer::Change { .. } | Peer::Retarget(..) | Peer::Unpin(_) => Rule::Admin("change jobs"),
         Peer::Rebalance(_) | Peer::Batch(..) | Peer::Offers(..) => Rule::Admin("change jobs"),

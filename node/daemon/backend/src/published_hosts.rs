@@ -1,0 +1,120 @@
+//! The hosts that projects are about to publish, which no list of jobs shows yet.
+//!
+//! A node reserves a deployer's new hosts before it asks the other admins, so of two concurrent requests at least one
+//! sees the other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures::future::join_all;
+use starling_api::{ApiError, NodeRef, codes};
+use starling_engine::Engine;
+use starling_http::backend::projects::{HostReservation, ProjectHost};
+use starling_peer::call::{self, PendingHostList};
+use starling_wire::NodeId;
+
+use crate::{Cluster, NodeService};
+
+/// The hosts of each request in progress on this node.
+#[derive(Clone, Debug, Default)]
+pub struct ReservedHosts(Arc<Mutex<BTreeMap<u64, Vec<ProjectHost>>>>);
+
+/// Reserves the hosts of a request until dropped.
+struct Guard(ReservedHosts, u64);
+
+impl ReservedHosts {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<ProjectHost>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn reserve(&self, hosts: Vec<ProjectHost>) -> Guard {
+        let mut requests = self.lock();
+        let request = requests.last_key_value().map_or(0, |(last, _)| last + 1);
+        requests.insert(request, hosts);
+        Guard(self.clone(), request)
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        self.0.lock().remove(&self.1);
+    }
+}
+
+/// The hosts of the declared services that should run. Their jobs may not exist yet.
+fn declared_hosts(engine: &Engine) -> Vec<ProjectHost> {
+    let (table, mut hosts) = (engine.declarations(), BTreeSet::new());
+    let goals = table.services(None).filter_map(|it| table.goal(it));
+    for goal in goals.filter(|goal| goal.runs) {
+        let names = goal.spec.published();
+        hosts.extend(names.map(|it| (goal.spec.project.clone(), it.host.clone())));
+    }
+    hosts.into_iter().collect()
+}
+
+impl NodeService {
+    pub(crate) async fn pending_hosts(&self) -> Result<PendingHostList, ApiError> {
+        // A request ends after its declaration is stored, so this order misses no host.
+        let reserved = self
+            .reserved_hosts
+            .lock()
+            .values()
+            .flatten()
+            .cloned()
+            .collect();
+        Ok((reserved, self.read(declared_hosts).await?))
+    }
+}
+
+impl Cluster {
+    pub(crate) async fn host_reservation(
+        &self,
+        hosts: Vec<ProjectHost>,
+    ) -> Result<HostReservation, ApiError> {
+        let guard = self.local.reserved_hosts.reserve(hosts);
+        let (mut reserved, mut declared) = self.local.pending_hosts().await?;
+        let others = self.other_admins().await?;
+        let reachable: BTreeMap<NodeId, NodeRef> = self.others().await?.into_iter().collect();
+        let asked = others.keys().filter(|node| reachable.contains_key(node));
+        let asked = asked.map(async |node| {
+            let answer = starling_peer::ask(&self.net, *node, &call::PendingHosts).await;
+            (*node, answer)
+        });
+        let mut silent = others.clone();
+        for (node, answer) in join_all(asked.collect::<Vec<_>>()).await {
+            match answer {
+                Ok(pending) => {
+                    reserved.extend(pending.0);
+                    declared.extend(pending.1);
+                }
+                // An older node reserves nothing, but it lists its jobs.
+                Err(error) if error.code == codes::BAD_REQUEST => {}
+                Err(_) => continue,
+            }
+            silent.remove(&node);
+        }
+        Ok(HostReservation {
+            guard: Box::new(guard),
+            reserved,
+            declared,
+            admins: others.len() + 1,
+            silent: silent.into_values().collect(),
+        })
+    }
+
+    /// The other admins in the membership log. Gossip forgets those that stay away.
+    async fn other_admins(&self) -> Result<BTreeMap<NodeId, NodeRef>, ApiError> {
+        let (roster, me) = (self.local.handle.roster().borrow().clone(), self.net.node());
+        let named = move |engine: &Engine| {
+            let admins = roster.members().iter();
+            let admins = admins.filter(|(node, _)| **node != me && roster.is_admin(node));
+            let admins = admins.map(|(node, listed)| {
+                let name = engine.member_name(node).unwrap_or(&listed.name).to_owned();
+                let id = node.to_string();
+                (*node, NodeRef { id, name })
+            });
+            admins.collect()
+        };
+        self.local.read(named).await
+    }
+}
