@@ -251,8 +251,22 @@ pub(crate) fn excessive() -> Vec<(&'static str, Files, &'static str)> {
             "punctuation",
         ),
         (
+            "one long list of pairs",
+            yaml(format!("[{}]", "a: a,".repeat(240_000))),
+            "punctuation",
+        ),
+        (
+            "the most pairs, and aliases",
+            yaml(format!(
+                "[&a {large}, {}{}]",
+                "a: a,".repeat(120_000),
+                "*a,".repeat(2_000)
+            )),
+            SIZE,
+        ),
+        (
             "deep lists",
-            yaml(format!("{}{}", "[".repeat(250), "a,".repeat(400_000))),
+            yaml(format!("{}{}", "[".repeat(250), "a,".repeat(240_000))),
             "nested too deeply",
         ),
         (

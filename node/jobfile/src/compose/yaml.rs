@@ -17,6 +17,8 @@ const MAX_KEY: usize = 1024;
 /// Maximum number of characters in a file that can start a token. Inside brackets, the parser queues all tokens before
 /// it returns the first value, so the budget would come too late.
 const MAX_INDICATORS: usize = 500_000;
+/// Maximum number of commas, colons and question marks among them. Each of these can cause several tokens.
+const MAX_SEPARATORS: usize = 250_000;
 
 /// A value and the line on which it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -192,9 +194,13 @@ pub(crate) fn first_documents(
 ) -> Result<Vec<Node>, Fault> {
     budget.admit(text);
     budget.check_at(1)?;
-    if text.bytes().filter(is_indicator).count() > MAX_INDICATORS {
+    let separators = text.bytes().filter(|byte| b",:?".contains(byte));
+    if text.bytes().filter(is_indicator).count() > MAX_INDICATORS
+        || separators.count() > MAX_SEPARATORS
+    {
         let text = format!(
-            "the file has more than {MAX_INDICATORS} punctuation marks; split it into several files"
+            "the file has more than {MAX_INDICATORS} punctuation marks, or {MAX_SEPARATORS} commas, colons and \
+             question marks; split it into several files"
         );
         return Err(Fault::new(1, text));
     }
