@@ -194,6 +194,14 @@ impl Declarations {
         changed
     }
 
+    pub(crate) fn clear(&mut self, saves: &mut Vec<Save>) {
+        let rows = std::mem::take(self);
+        saves.extend(
+            rows.entries()
+                .map(|it| saved::save_declaration(&it.key(), None)),
+        );
+    }
+
     /// Whether all nodes delete this row, given the others.
     fn is_dropped(&self, entry: &Entry) -> bool {
         match entry {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use starling_gossip::{Gossip, MemberState};
 use starling_wire::declared::{Entry, Name};
+use starling_wire::trust::NodeRole;
 use starling_wire::{JobId, JobSpec, NodeId, Time};
 
 use super::Owner;
@@ -200,6 +201,14 @@ impl Owner {
         self.reconciler.table.merge(rows, &mut Vec::new());
         self.reconciler.started = ctx.now;
         self.schedule_sweep(ctx);
+    }
+
+    /// A worker learns of no later command. After a promotion, its outdated rows would restart stopped services.
+    pub(super) fn drop_declarations_if_demoted(&mut self, ctx: &mut Ctx<'_>) {
+        if ctx.gossip.roster().role(&ctx.me) == Some(NodeRole::Worker) {
+            self.reconciler.table.clear(&mut ctx.fx.saves);
+            self.reconciler.waits.clear();
+        }
     }
 
     /// Whether the table decides between this job and others of its name.

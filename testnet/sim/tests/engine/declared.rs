@@ -1,5 +1,7 @@
 //! Declared services and schedules. The composed fuzzer covers concurrent commands.
 
+mod roles;
+
 use std::time::Duration;
 
 use starling_engine::declared::{Apply, Change, Progress, Provenance};

@@ -184,6 +184,7 @@ impl Owner {
     pub(crate) fn on_rights_changed(&mut self, ctx: &mut Ctx<'_>) {
         self.scheduler.wake_restricted(&self.jobs, ctx.gossip);
         self.dismiss_workers(ctx);
+        self.drop_declarations_if_demoted(ctx);
     }
 
     /// A job on a single reachable disk does not wait for the next audit when a second node appears.
