@@ -73,6 +73,32 @@ async fn removals_survive_the_demotion_of_their_signer_while_it_is_off() {
 }
 
 #[tokio::test]
+async fn the_recovery_key_ends_the_warning_about_admins_that_demoted_each_other() {
+    let mut world = World::of(2).await;
+    let key = world.root().join("recovery.key");
+    std::fs::write(&key, cli(&world, 0, "recovery-key").await).unwrap();
+    for at in 0..2 {
+        world.has_address_book(at).await;
+        world.keep_address(at).await;
+    }
+    lose(&mut world, 1).await;
+    cli(&world, 0, "trust grant node-1 --role worker").await;
+    lose(&mut world, 0).await;
+    world.boot(1).await;
+    cli(&world, 1, "trust grant node-0 --role worker").await;
+    world.boot(0).await;
+    let warns = async || world.cli(0, &["status"]).await.out.contains("contradicts");
+    until("the conflict is shown", SOON, async || {
+        warns().await.then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    let expel = format!("expel node-1 --recovery-key {}", key.display());
+    cli(&world, 0, &expel).await;
+    assert!(!warns().await);
+    world.end().await;
+}
+
+#[tokio::test]
 async fn expel_lists_the_jobs_users_and_nodes_of_a_node() {
     let mut world = World::with(2, &words("--api 127.0.0.1:0")).await;
     add(&mut world, 1, &["--role", "worker"], 3).await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use starling_engine::Engine;
-use starling_engine::trust::{CLOCK_TOLERANCE, Conflict, Mode};
+use starling_engine::trust::{CLOCK_TOLERANCE, Conflict, Mode, Roster};
 use starling_wire::NodeId;
 use starling_wire::trust::{Action, KeyId, UserRole};
 
@@ -42,6 +42,7 @@ impl Snapshot {
         }));
         let conflicts = roster.conflicts().iter();
         let conflicts = conflicts.filter(|it| !matches!(it, Conflict::Kept { .. }));
+        let conflicts = conflicts.filter(|it| !is_decided(it, roster));
         warnings.extend(conflicts.map(ToString::to_string));
         if !roster.isolated().is_empty() {
             warnings.extend(self.below(ISOLATION_PROTOCOL).filter(|it| roster.is_admin(it)).map(|node| {
@@ -146,6 +147,20 @@ impl Snapshot {
         let open = open.filter(|it| !it.is_empty() && self.roster.project_user(it).is_none());
         open.cloned().collect()
     }
+}
+
+/// Whether a third party has expelled the loser of a dispute. The log keeps the conflict, but all nodes agree again.
+fn is_decided(conflict: &Conflict, roster: &Roster) -> bool {
+    let Conflict::Disputed {
+        signer,
+        action: Action::Grant { node, .. } | Action::Expel { node, .. },
+        ..
+    } = conflict
+    else {
+        return false;
+    };
+    let expulsion = roster.expelled().get(signer);
+    expulsion.is_some_and(|it| it.by != *node)
 }
 
 fn removes(action: &Action, subject: &NodeId) -> bool {
