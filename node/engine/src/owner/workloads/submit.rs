@@ -441,7 +441,7 @@ pub(in crate::owner) fn check_worker_grantors(
     Err(SpecError::new(
         "constraints",
         format!(
-            "worker {name} grants the job's leases, and may not have a version that it could not run"
+            "the new version excludes worker {name}, which must stay an owner of this at-most-once job"
         ),
         "stop the job while that worker is connected, and submit it again after a minute",
     ))
