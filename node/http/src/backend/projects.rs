@@ -25,7 +25,7 @@ pub struct ProjectChange {
 /// A project, and a host that it publishes.
 pub type ProjectHost = (String, String);
 
-/// What the admin nodes reported after this node had reserved a request's hosts.
+/// A request's reservation of hosts, with the responses of the admin nodes.
 pub struct HostReservation {
     /// Ends the reservation when dropped.
     pub guard: Box<dyn Send + Sync>,
