@@ -3,13 +3,14 @@
 
 use std::collections::HashSet;
 use std::io;
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use libp2p::Multiaddr;
 use libp2p::core::transport::TransportError;
 use libp2p::identity::Keypair;
+use socket2::{Domain, Socket, Type};
 use starling_types::NodeId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -95,23 +96,20 @@ async fn start_behind(
     let router = Router::new(stats.clone());
     let mut swarm = behaviour::swarm(&key, &config, pings, &router, &gate)?;
     let mut listeners = HashSet::new();
+    // The node's own addresses may overlap, so all probes come first.
     for text in &config.listen {
-        let addr = addr::parse(text)?;
-        let failed = |error: io::Error| match error.kind() {
-            io::ErrorKind::AddrInUse => NetError::AddressInUse { addr: text.clone() },
-            _ => NetError::Listen {
-                addr: text.clone(),
-                source: error,
-            },
-        };
-        probe(&addr).map_err(failed)?;
-        let listener = swarm.listen_on(addr.clone()).map_err(|error| match error {
-            TransportError::Other(error) => failed(socket_error(error)),
-            TransportError::MultiaddrNotSupported(_) => NetError::BadAddress {
-                addr: text.clone(),
-                problem: "this build cannot listen on this type of address".into(),
-            },
-        })?;
+        probe(&addr::parse(text)?).map_err(|error| listen_error(text, error))?;
+    }
+    for text in &config.listen {
+        let listener = swarm
+            .listen_on(addr::parse(text)?)
+            .map_err(|error| match error {
+                TransportError::Other(error) => listen_error(text, socket_error(error)),
+                TransportError::MultiaddrNotSupported(_) => NetError::BadAddress {
+                    addr: text.clone(),
+                    problem: "this build cannot listen on this type of address".into(),
+                },
+            })?;
         listeners.insert(listener);
     }
     let (commands, command_rx) = mpsc::channel(COMMAND_CAPACITY);
@@ -265,19 +263,33 @@ impl std::fmt::Debug for Net {
     }
 }
 
+fn listen_error(addr: &str, source: io::Error) -> NetError {
+    let addr = addr.to_owned();
+    match source.kind() {
+        io::ErrorKind::AddrInUse => NetError::AddressInUse { addr },
+        _ => NetError::Listen { addr, source },
+    }
+}
+
 /// Checks that the port is free. libp2p listens with `SO_REUSEPORT`, which would let two daemons of one user share a
-/// port silently. The IPv6 wildcard is skipped, because the standard library would also bind the IPv4 port.
+/// port silently.
 fn probe(addr: &Multiaddr) -> io::Result<()> {
     match addr::socket(addr) {
-        Some(socket)
-            if addr::is_tcp(addr)
-                && socket.port() != 0
-                && !(socket.is_ipv6() && socket.ip().is_unspecified()) =>
-        {
-            TcpListener::bind(socket).map(drop)
-        }
+        Some(at) if addr::is_tcp(addr) && at.port() != 0 => bind_only(at).map(drop),
         _ => Ok(()),
     }
+}
+
+/// A socket that does not listen. A child process of another thread may keep it open for a moment, and a listener
+/// would then block the port.
+fn bind_only(at: SocketAddr) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(at), Type::STREAM, None)?;
+    if at.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.bind(&at.into())?;
+    Ok(socket)
 }
 
 /// Extracts the socket's error from the transport's wrappers.
@@ -295,4 +307,20 @@ fn socket_error(error: io::Error) -> io::Error {
         }
     }
     error
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_probe_that_is_still_open_does_not_block_its_port() {
+        let inherited = bind_only(([127, 0, 0, 1], 0).into()).unwrap();
+        let at = inherited.local_addr().unwrap().as_socket().unwrap();
+        let _listener = TcpListener::bind(at).unwrap();
+        assert_eq!(bind_only(at).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
 }

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::ops::RangeInclusive;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{fs, io};
 
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 use starling_runner::launch::Launch;
 use starling_runner::paths;
 use starling_runner::runner::Key;
@@ -115,18 +117,34 @@ fn find_free(transport: Transport, taken: &BTreeSet<u16>) -> Option<u16> {
     let first = RandomState::new().hash_one(()) as usize % RANGE.len();
     let mut candidates = RANGE.cycle().skip(first).take(RANGE.len());
     candidates.find(|port| {
-        let at = (Ipv4Addr::UNSPECIFIED, *port);
+        let at = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, *port);
         !taken.contains(port)
             && match transport {
-                Transport::Tcp => TcpListener::bind(at).is_ok(),
+                Transport::Tcp => bind_only(at).is_ok(),
                 Transport::Udp => UdpSocket::bind(at).is_ok(),
             }
     })
 }
 
+/// A TCP socket that does not listen. A child process of another thread may keep it open for a moment, and a listener
+/// would then block the port.
+fn bind_only(at: SocketAddrV4) -> io::Result<OwnedFd> {
+    let socket = socket_with(
+        AddressFamily::INET,
+        SocketType::STREAM,
+        SocketFlags::CLOEXEC,
+        None,
+    )?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    bind(&socket, &at)?;
+    Ok(socket)
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
     use crate::containers::tests::launch;
 
@@ -159,6 +177,13 @@ mod tests {
         assert_eq!(paths::keys(&next.dir), [keys[1]].into());
         DynamicPorts::open(dir.path(), &BTreeSet::new());
         assert_eq!(paths::keys(&next.dir), BTreeSet::new());
+    }
+
+    #[test]
+    fn a_probe_that_is_still_open_does_not_block_its_port() {
+        let inherited = bind_only(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let at = TcpListener::from(inherited.try_clone().unwrap()).local_addr();
+        TcpListener::bind(at.unwrap()).unwrap();
     }
 
     #[test]
