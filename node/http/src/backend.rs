@@ -1,6 +1,8 @@
 //! The interface between the HTTP server and the rest of the daemon. Tests run the real server with a fake backend.
 
 #[doc(hidden)]
+pub mod contention;
+#[doc(hidden)]
 pub mod problems;
 #[doc(hidden)]
 pub mod projects;

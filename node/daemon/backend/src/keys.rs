@@ -7,11 +7,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use futures::future::join_all;
 use starling_api::{ApiError, JobDetail, Submitted, codes};
 use starling_engine::Engine;
+use starling_http::backend::contention::Contention;
 use starling_peer::call;
 use starling_request::request_from_spec;
 use starling_views::views;
@@ -22,9 +22,6 @@ use crate::Cluster;
 
 /// The field named in errors.
 const FIELD: &str = "Idempotency-Key";
-
-/// Maximum number of attempts to reserve a key.
-const MAX_ATTEMPTS: u64 = 8;
 
 /// The keys of the submits in progress on this node.
 #[derive(Clone, Debug, Default)]
@@ -99,16 +96,17 @@ impl Cluster {
         &self,
         spec: &JobSpec,
     ) -> Result<(KeyGuard, Option<Submitted>), ApiError> {
-        for attempt in 1..=MAX_ATTEMPTS {
+        let mut contention = Contention::default();
+        loop {
             let guard = self.local.keys.begin(&spec.key)?;
             match self.submitted_before(spec).await {
                 Err(error) if error.code == codes::BUSY => drop(guard),
                 earlier => return Ok((guard, earlier?)),
             }
-            // Both nodes may have seen each other.
-            tokio::time::sleep(Duration::from_millis(rand::random_range(0..100 * attempt))).await;
+            if !contention.back_off().await {
+                return Err(in_progress());
+            }
         }
-        Err(in_progress())
     }
 
     async fn submitted_before(&self, spec: &JobSpec) -> Result<Option<Submitted>, ApiError> {

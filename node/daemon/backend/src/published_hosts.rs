@@ -12,6 +12,7 @@ use starling_engine::Engine;
 use starling_http::backend::projects::{HostReservation, ProjectHost};
 use starling_peer::call::{self, PendingHostList};
 use starling_wire::NodeId;
+use starling_wire::replicas::MAX_OWNERS;
 
 use crate::{Cluster, NodeService};
 
@@ -98,6 +99,7 @@ impl Cluster {
             reserved,
             declared,
             admins: others.len() + 1,
+            may_miss_jobs: silent.len() >= MAX_OWNERS,
             silent: silent.into_values().collect(),
         })
     }

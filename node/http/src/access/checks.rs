@@ -49,7 +49,7 @@ enum Jobs {
     All,
 }
 
-/// Checks the jobs of one request. It asks the cluster for each fact at most once. The last step is
+/// Checks the jobs of one request. It keeps the cluster's answers until the last step,
 /// [`Checks::reserve_hosts`].
 pub(crate) struct Checks<'a> {
     app: &'a App,

@@ -37,6 +37,8 @@ pub struct HostReservation {
     pub admins: usize,
     /// The admin nodes that did not respond.
     pub silent: Vec<NodeRef>,
+    /// Whether all owners of a job may be among them.
+    pub may_miss_jobs: bool,
 }
 
 pub trait Projects: Send + Sync {

@@ -1,18 +1,13 @@
 //! Keeps a published host to one project.
 
-use std::time::Duration;
-
 use starling_api::{ApiError, JobRequest, NodeRef, clipped, codes};
 use starling_spec::route::ANY_HOST;
 
 use super::{Checks, Jobs};
 use crate::access::{forbidden, job};
+use crate::backend::contention::Contention;
 use crate::backend::projects::ProjectHost;
 
-/// Number of admin nodes that own a job, if the cluster has that many.
-const OWNERS: usize = 3;
-/// Maximum number of attempts to reserve hosts.
-const MAX_ATTEMPTS: u64 = 8;
 /// Maximum number of nodes that an error names.
 const MAX_NAMED: usize = 5;
 
@@ -46,15 +41,16 @@ impl Checks<'_> {
             return Ok(Reserved::default());
         };
         let hosts: Vec<ProjectHost> = self.new_hosts.iter().cloned().collect();
-        let mut attempt = 0;
+        let mut contention = Contention::default();
         loop {
-            attempt += 1;
             let found = backend.reserve_hosts(hosts.clone()).await?;
             if let Some((host, (project, taken))) = self.competitor(&found.declared) {
                 return Err(self.taken(host, project, taken));
             }
             for (_, host) in &hosts {
-                if !sees_all_hosts(found.admins, found.silent.len(), self.has_rival(host)) {
+                let is_split =
+                    self.has_rival(host) && !is_majority(found.admins, found.silent.len());
+                if is_split || found.may_miss_jobs {
                     return Err(unconfirmed(host, &found.silent));
                 }
             }
@@ -68,14 +64,12 @@ impl Checks<'_> {
                 let _guard = Some(found.guard);
                 return Ok(Reserved { _guard });
             };
-            if attempt == MAX_ATTEMPTS {
+            drop(found.guard);
+            if !contention.back_off().await {
                 let text = format!("another project is about to publish {host}");
                 let busy = ApiError::new(codes::BUSY, text).with_field("publish");
                 return Err(busy.with_remedy("retry in a moment"));
             }
-            // Both requests may have seen each other.
-            drop(found);
-            tokio::time::sleep(Duration::from_millis(rand::random_range(0..100 * attempt))).await;
         }
     }
 
@@ -125,9 +119,9 @@ impl Checks<'_> {
     }
 }
 
-/// Whether the responding admin nodes include an owner of every job, and the silent ones cannot give the host to a rival.
-const fn sees_all_hosts(admins: usize, silent: usize, has_rival: bool) -> bool {
-    silent < OWNERS && !(has_rival && 2 * silent >= admins)
+/// Whether so many admin nodes have responded that the silent ones cannot give a host to a rival.
+const fn is_majority(admins: usize, silent: usize) -> bool {
+    2 * silent < admins
 }
 
 fn unconfirmed(host: &str, silent: &[NodeRef]) -> ApiError {
@@ -180,16 +174,14 @@ mod tests {
     #[test]
     fn at_most_one_side_of_a_partition_gives_out_a_host_that_has_rivals() {
         for admins in 1..12 {
-            assert!(sees_all_hosts(admins, 0, true));
+            assert!(is_majority(admins, 0));
             for here in 1..admins {
                 let sides = [admins - here, here];
-                let decide = sides.map(|silent| sees_all_hosts(admins, silent, true));
+                let decide = sides.map(|silent| is_majority(admins, silent));
                 assert_ne!(decide, [true; 2], "{sides:?}");
             }
         }
-        assert!(sees_all_hosts(3, 1, true) && sees_all_hosts(3, 2, false));
-        // All owners of a job may be among the silent nodes.
-        assert!(!sees_all_hosts(9, 3, false));
+        assert!(is_majority(3, 1));
     }
 
     #[test]
