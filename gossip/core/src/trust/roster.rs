@@ -5,7 +5,7 @@ use std::fmt;
 
 use starling_types::trust::{
     Action, Credential, CredentialKind, Entry, EntryHash, GrantedLabels, Invite, KeyId, NodeRole,
-    PROJECT_USERS,
+    PROJECT_USERS, UserRole,
 };
 use starling_types::{NodeId, Time};
 
@@ -227,39 +227,43 @@ impl Conflict {
             action: entry.action.clone(),
         }
     }
-}
 
-impl fmt::Display for Conflict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// The conflict and its remedy, with the nodes as `name` shows them.
+    #[doc(hidden)]
+    pub fn describe(&self, name: impl Fn(&NodeId) -> String) -> String {
         let (signer, action) = match self {
             Self::Disputed { signer, action, .. } | Self::Kept { signer, action, .. } => {
-                (signer.short(), action)
+                (name(signer), action)
             }
             Self::OtherGenesis(hash) => {
                 let hash = hash.short();
-                return write!(
-                    f,
+                return format!(
                     "some nodes have another membership log ({hash}); run `starling join` on them"
                 );
             }
         };
-        match action {
-            Action::Expel { node, .. } => write!(f, "{signer} expelled {}", node.short()),
-            Action::Grant { node, .. } => {
-                write!(f, "{signer} changed the role of {}", node.short())
-            }
-            Action::RecoveryKey { .. } => write!(f, "{signer} set a recovery key"),
-            _ => write!(f, "{signer} changed the membership log"),
-        }?;
-        if matches!(self, Self::Kept { .. }) {
-            return f.write_str(
-                " and lost its role at the same time; this node keeps the change until an admin decides",
-            );
+        let change = match action {
+            Action::Expel { node, .. } => format!("expelled {}", name(node)),
+            Action::Grant { node, .. } => format!("changed the role of {}", name(node)),
+            Action::RecoveryKey { .. } => "set a recovery key".to_owned(),
+            _ => "changed the membership log".to_owned(),
+        };
+        match self {
+            Self::Kept { .. } => format!(
+                "{signer} {change} and lost its role at the same time; this node keeps the change until an admin decides"
+            ),
+            _ => format!(
+                "{signer} {change}, which contradicts a change that this node saw first; other nodes may ignore later changes. \
+                 Expel the wrong node with the recovery key or a third admin, on a node where the right one won. \
+                 Without either, expel it on the right one, and join the nodes where it won again with new keys"
+            ),
         }
-        f.write_str(
-            ", which contradicts a change that this node saw first; other nodes may ignore later changes. \
-             Expel the wrong node with the recovery key or a third admin, on a node where the right one won",
-        )
+    }
+}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe(NodeId::short))
     }
 }
 
@@ -288,6 +292,18 @@ impl Roster {
     /// The hash of the first entry.
     pub fn genesis(&self) -> Option<EntryHash> {
         self.genesis.map(|(hash, _)| hash)
+    }
+
+    /// The projects that are isolated or have had a deployer. The jobs of a revoked deployer may still run.
+    #[doc(hidden)]
+    pub fn restricted_projects(&self) -> BTreeSet<&str> {
+        let roles = self.credentials.values().map(|it| &it.credential.role);
+        let deployed = roles.filter_map(|role| match role {
+            UserRole::Deployer { projects, .. } => Some(projects),
+            _ => None,
+        });
+        let all = deployed.flatten().chain(self.isolated.keys());
+        all.map(String::as_str).collect()
     }
 
     /// The cluster's ID.

@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
-use starling_engine::trust::Roster;
 use starling_exec::SharedNetwork;
-use starling_wire::trust::UserRole;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -113,7 +111,7 @@ impl Names for MachineNames {
             .map(|endpoint| (endpoint.project, endpoint.name))
             .collect();
         let roster = directory.engine().roster().borrow().clone();
-        let restricted = restricted_projects(&roster);
+        let restricted = roster.restricted_projects();
         let Some(query) = resolve_name(strip_port(bare).1, &services, &restricted) else {
             return Some(Lookup::Shared(code_without_service(
                 bare,
@@ -134,20 +132,6 @@ impl Names for MachineNames {
     fn admits(&self, from: IpAddr) -> bool {
         self.segment.subnet().contains(from)
     }
-}
-
-/// The projects whose jobs get names only below the project's: isolated ones, and those that a deployer can change. The
-/// jobs of a revoked deployer may still run.
-fn restricted_projects(roster: &Roster) -> BTreeSet<&str> {
-    let deployed = roster
-        .credentials()
-        .values()
-        .filter_map(|it| match &it.credential.role {
-            UserRole::Deployer { projects, .. } => Some(projects),
-            _ => None,
-        });
-    let all = deployed.flatten().chain(roster.isolated().keys());
-    all.map(String::as_str).collect()
 }
 
 /// The response code for a name that is not a service. NXDOMAIN would also deny all names below it (RFC 8020).

@@ -130,6 +130,50 @@ async fn one_of_two_projects_gets_a_host_that_both_publish_at_once() {
 }
 
 #[tokio::test]
+async fn a_deployer_takes_no_host_while_all_owners_of_a_job_may_be_silent() {
+    let mut world = world(4).await;
+    let shop = deployer_at(&world, 0, "shop", "*.org").await;
+    for at in [1, 2] {
+        world.fleet.kill(at, false);
+    }
+    let (first, second) = (
+        publishing("shop", "a", "a.org"),
+        publishing("shop", "b", "b.org"),
+    );
+    shop.submit(&first).await.unwrap();
+    world.fleet.kill(3, false);
+    needs_node(shop.submit(&second).await, "node-3");
+}
+
+#[tokio::test]
+async fn status_reports_a_name_that_a_deployers_project_shares_with_another() {
+    let world = world(1).await;
+    let admin = world.client(0);
+    deployer(&world, "shop --project shop --host *.org").await;
+    for (project, name, route) in [
+        ("shop", "web", "shop.org"),
+        ("shop", "canary", "shop.org"),
+        ("blog", "web", "shop.org/blog"),
+        ("blue", "web", "admins.org"),
+        ("green", "web", "admins.org"),
+    ] {
+        admin
+            .submit(&publishing(project, name, route))
+            .await
+            .unwrap();
+    }
+    let status = world.cli(0, &["status", "--json"]).await.out;
+    assert!(!status.contains("share the requests"), "{status}");
+    admin
+        .submit(&publishing("bank", "web", "shop.org"))
+        .await
+        .unwrap();
+    let status = world.cli(0, &["status", "--json"]).await.out;
+    let text = "share the requests for shop.org (bank/web, shop/canary, shop/web)";
+    assert!(status.contains(text), "{status}");
+}
+
+#[tokio::test]
 async fn a_deployer_takes_no_host_that_the_other_side_of_a_partition_could_take() {
     let mut world = world(2).await;
     let shop = deployer_at(&world, 0, "shop", "*.org --host own.example.org").await;

@@ -87,7 +87,8 @@ async fn the_recovery_key_ends_the_warning_about_admins_that_demoted_each_other(
     world.boot(1).await;
     cli(&world, 1, "trust grant node-0 --role worker").await;
     world.boot(0).await;
-    let warns = async || world.cli(0, &["status"]).await.out.contains("contradicts");
+    let conflict = "node-1 changed the role of node-0, which contradicts";
+    let warns = async || world.cli(0, &["status"]).await.out.contains(conflict);
     until("the conflict is shown", SOON, async || {
         warns().await.then_some(()).ok_or_else(String::new)
     })

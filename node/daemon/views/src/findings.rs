@@ -1,6 +1,6 @@
 //! The problems that the lists of nodes, jobs and volumes do not show. Each node reports its part.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use starling_api::{Answer, HealthLevel, JobSummary, NodeRef, NodeState, NodeView, Problem};
@@ -23,6 +23,8 @@ pub struct NodeFindings {
     pub host_without_key: Option<String>,
     /// The first published host of each job that the node acts for.
     pub published: Vec<(JobId, String)>,
+    /// Each host and path that those jobs publish, and whether the job's project is restricted.
+    routes: Vec<(JobId, String, bool)>,
     /// The qualified names in the `services` of those jobs.
     used: Vec<(JobId, String)>,
     /// The qualified names of the declared services that should have a job.
@@ -32,6 +34,7 @@ pub struct NodeFindings {
 impl NodeFindings {
     pub fn of(engine: &Engine, with_declared: bool) -> Self {
         let (mut found, table) = (Self::default(), engine.declarations());
+        let restricted = engine.roster().restricted_projects();
         let acting = engine
             .jobs()
             .filter(|job| job.actor == engine.gossip().me() && job.state == JobState::Active);
@@ -55,6 +58,10 @@ impl NodeFindings {
                     .next()
                     .map(|it| (job.id, it.host.clone())),
             );
+            let is_restricted = restricted.contains(job.spec.project.as_str());
+            let routes = job.spec.published();
+            let routes = routes.map(|it| (job.id, [&*it.host, &it.path].concat(), is_restricted));
+            found.routes.extend(routes);
             found.used.extend(
                 job.spec
                     .services
@@ -99,6 +106,29 @@ fn missing_ingress(nodes: &[NodeView]) -> Option<String> {
     })
 }
 
+/// The names whose requests go to a restricted project and to another one.
+fn shared_routes(parts: &[(NodeRef, NodeFindings)], jobs: &[JobSummary]) -> Vec<Problem> {
+    let jobs: BTreeMap<&str, &JobSummary> = jobs.iter().map(|it| (&*it.id, it)).collect();
+    let mut routes: BTreeMap<&str, (Vec<&JobSummary>, bool)> = BTreeMap::new();
+    for (job, route, is_restricted) in parts.iter().flat_map(|it| &it.1.routes) {
+        let found = routes.entry(route).or_default();
+        found.0.extend(jobs.get(&*job.to_string()).copied());
+        found.1 |= is_restricted;
+    }
+    routes.retain(|_, (jobs, is_restricted)| {
+        *is_restricted && jobs.windows(2).any(|it| it[0].project != it[1].project)
+    });
+    let shared = routes.into_iter().map(|(route, (jobs, _))| {
+        let names: BTreeSet<String> = jobs.iter().map(|it| it.qualified_name()).collect();
+        let names = Vec::from_iter(names).join(", ");
+        let text = format!(
+            "jobs of different projects share the requests for {route} ({names}); stop the wrong one, or give it another name"
+        );
+        problem(HealthLevel::Warning, None, text)
+    });
+    shared.collect()
+}
+
 /// Combines the parts of the nodes that have responded.
 pub fn problems(
     parts: &[(NodeRef, NodeFindings)],
@@ -116,7 +146,7 @@ pub fn problems(
             .map_or(id, JobSummary::qualified_name)
     };
     let no_ingress = missing_ingress(nodes).filter(|_| !parts.iter().any(|it| it.1.has_proxy));
-    let mut problems = Vec::new();
+    let mut problems = shared_routes(parts, &jobs.items);
     for (node, part) in parts {
         for (level, job, text) in &part.problems {
             let mut own = problem(*level, *job, format!("on {}, {text}", node.label()));

@@ -43,7 +43,7 @@ impl Snapshot {
         let conflicts = roster.conflicts().iter();
         let conflicts = conflicts.filter(|it| !matches!(it, Conflict::Kept { .. }));
         let conflicts = conflicts.filter(|it| !is_decided(it, roster));
-        warnings.extend(conflicts.map(ToString::to_string));
+        warnings.extend(conflicts.map(|it| it.describe(|node| self.node(node).label().to_owned())));
         if !roster.isolated().is_empty() {
             warnings.extend(self.below(ISOLATION_PROTOCOL).filter(|it| roster.is_admin(it)).map(|node| {
                 format!(
