@@ -89,6 +89,10 @@ fn load<T: super::Document>(
             Err(error @ SecretError::Io { .. }) => {
                 tracing::warn!(%error, "cannot read the backup of a secret")
             }
+            Err(error) if path.extension().is_none() => {
+                tracing::warn!(%error, path = %path.display(), "deleting the damaged backup of a secret");
+                drop(fs::remove_file(path));
+            }
             _ => drop(fs::remove_file(path)),
         }
         None
