@@ -13,6 +13,7 @@ use starling_wire::trust::{Action, GrantedLabels, Invite, InviteProof, NodeRole}
 use starling_wire::{Message, NodeId, Time};
 
 use crate::common::{plain_service, running};
+use crate::signed_jobs::grant;
 
 const SECOND: Duration = Duration::from_secs(1);
 const TOKEN: NodeId = NodeId([1; 32]);
@@ -369,4 +370,18 @@ fn a_job_survives_its_only_owner_soon_after_a_second_node_has_joined() {
             "seed {seed}"
         );
     }
+}
+
+#[test]
+fn the_names_of_many_admins_are_recorded_once_although_the_first_is_lost() {
+    let (mut world, mut nodes) = locked(3, 20, 20);
+    nodes.sort_unstable();
+    world.lose(nodes[0]);
+    grant(&mut world, nodes[5], nodes[1], NodeRole::Worker);
+    world.run_for(90 * SECOND);
+    let log = world.engine(nodes[9]).unwrap().trust_log();
+    let members = log.roster().members();
+    assert!(nodes[1..].iter().all(|it| !members[it].name.is_empty()));
+    // The first entry, the demotion, and eight names at a time.
+    assert_eq!(log.len(), 5);
 }

@@ -80,7 +80,7 @@ fn record_proofs(world: &mut World) -> Rc<RefCell<Vec<(NodeId, JobProof)>>> {
     all
 }
 
-fn grant(world: &mut World, admin: NodeId, node: NodeId, role: NodeRole) {
+pub(crate) fn grant(world: &mut World, admin: NodeId, node: NodeId, role: NodeRole) {
     let labels = GrantedLabels::new();
     let action = Action::Grant { node, role, labels };
     world.trust(admin, TrustCommand::Append(action)).unwrap();

@@ -1,18 +1,11 @@
 //! Declarations on nodes whose role changes.
 
 use starling_engine::declared::Change;
-use starling_engine::trust::TrustCommand;
 use starling_sim::sim::World;
-use starling_wire::NodeId;
-use starling_wire::trust::{Action, GrantedLabels, NodeRole};
+use starling_wire::trust::NodeRole;
 
 use super::{SECOND, apply, change, cluster, versions, web};
-
-fn grant(world: &mut World, admin: NodeId, node: NodeId, role: NodeRole) {
-    let labels = GrantedLabels::new();
-    let action = Action::Grant { node, role, labels };
-    world.trust(admin, TrustCommand::Append(action)).unwrap();
-}
+use crate::signed_jobs::grant;
 
 #[test]
 fn a_former_admin_does_not_restart_a_service_that_was_stopped_meanwhile() {
