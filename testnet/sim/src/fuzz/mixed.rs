@@ -15,6 +15,7 @@ mod outcomes;
 mod plan;
 mod projects;
 mod report;
+mod roles;
 mod run;
 mod safety;
 mod shrink;

@@ -51,7 +51,7 @@ impl<'a> Run<'a> {
         });
         slots
             .map(|slot| self.cluster.nodes[slot])
-            .find(|node| self.world.engine(*node).is_some())
+            .find(|node| self.world.engine(*node).is_some() && self.keeps_role(*node))
     }
 
     /// The records of a job's versions and runs on all running nodes.

@@ -9,6 +9,7 @@ use starling_wire::NodeId;
 use starling_wire::labels::{INGRESS, ISOLATION};
 use starling_wire::trust::{Action, NodeRole};
 
+use super::features::NEEDS_LOG;
 use super::plan::{Plan, Step};
 use crate::case::{Latency, Machine};
 use crate::sim::{Options, Sink, World};
@@ -40,6 +41,16 @@ pub(super) struct Cluster {
     pub(super) spares: Vec<(usize, NodeId)>,
 }
 
+/// Gives a node a role, with the labels that the generated jobs need.
+pub(super) fn grant(slot: usize, node: NodeId, role: NodeRole) -> Action {
+    let labels = [
+        ("rack", (slot % 2).to_string()),
+        ("name", format!("n{slot}")),
+    ];
+    let labels = labels.map(|(key, value)| (key.to_owned(), value)).into();
+    Action::Grant { node, role, labels }
+}
+
 impl Plan {
     /// The first step with this verb that names a node.
     pub(super) fn about(&self, verb: &str, node: usize) -> Option<&Step> {
@@ -57,10 +68,8 @@ impl Plan {
     }
 
     /// Whether the cluster is locked, which needs an admin.
-    fn has_log(&self) -> bool {
-        ["locked", "workers", "isolating"]
-            .iter()
-            .any(|it| self.uses(it))
+    pub(super) fn has_log(&self) -> bool {
+        NEEDS_LOG.iter().any(|it| self.uses(it))
             && (self.uses("large") || (0..self.nodes).any(|it| self.about("workers", it).is_none()))
     }
 
@@ -70,16 +79,7 @@ impl Plan {
         let granted = nodes
             .iter()
             .filter(|(slot, _)| is("workers", slot) && !is("ungranted", slot));
-        let grants = granted.map(|(slot, node)| Action::Grant {
-            node: *node,
-            role: NodeRole::Worker,
-            labels: [
-                ("rack", (slot % 2).to_string()),
-                ("name", format!("n{slot}")),
-            ]
-            .map(|(key, value)| (key.to_owned(), value))
-            .into(),
-        });
+        let grants = granted.map(|(slot, node)| grant(*slot, *node, NodeRole::Worker));
         let isolation = self
             .uses("isolating")
             .then(|| Roster::default().isolation(ISOLATED_PROJECT));

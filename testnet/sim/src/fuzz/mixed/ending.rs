@@ -49,6 +49,7 @@ impl Run<'_> {
             run.jobs
                 .values()
                 .flat_map(|job| run.outcomes(job))
+                .chain([("confinement", run.dismissal())])
                 .collect()
         };
         self.settle(outcomes)?;

@@ -42,14 +42,21 @@ impl Run<'_> {
         let node = Some(self.cluster.nodes[slot]).filter(|node| !self.destroyed.contains(node))?;
         let world = &mut self.world;
         match &*step.verb {
-            "destroy" | "reinstall" => {
+            "demote" => self.demote(slot, step)?,
+            "destroy" | "reinstall" | "expel" => {
                 // The user needs an admin.
                 let is_other = |other: &usize| {
-                    *other != slot && !self.destroyed.contains(&self.cluster.nodes[*other])
+                    let node = &self.cluster.nodes[*other];
+                    *other != slot
+                        && !self.destroyed.contains(node)
+                        && !self.demoted.contains_key(node)
                 };
                 (0..self.plan.nodes)
                     .filter(is_other)
                     .find(|it| self.plan.about("workers", *it).is_none())?;
+                if step.verb == "expel" {
+                    self.expel(node)?;
+                }
                 self.erase(node, Backup::default());
                 self.note_erased();
                 self.destroyed.insert(node);
@@ -104,8 +111,9 @@ impl Run<'_> {
             .collect();
     }
 
-    /// Repairs the network and the disks, and ends drains.
+    /// Repairs the network and the disks, and ends drains and demotions.
     pub(super) fn heal(&mut self) {
+        self.promote();
         self.world.heal();
         self.world.network.loss = 0.0;
         self.world.start_slowly(Duration::from_millis(1));

@@ -142,6 +142,8 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Fault, 15, "destroy N"),
     row(Kind::Fault, 15, "reinstall N"),
     row(Kind::Fault, 15, "restore N"),
+    row(Kind::Fault, 40, "demote N returns=0..1"),
+    row(Kind::Fault, 25, "expel N"),
 ];
 
 pub(in crate::fuzz) fn feature_names() -> Vec<&'static str> {
@@ -152,10 +154,11 @@ pub(in crate::fuzz) fn feature_names() -> Vec<&'static str> {
 pub(super) const OTHER_STEPS: [&str; 4] = ["wait ms=0..86400000", "heal", "boot", "backup"];
 
 /// A cluster cannot be locked while it has nodes of an older version.
-const ILLEGAL_PAIRS: [[&str; 2]; 3] = [["locked", "old"], ["workers", "old"], ["isolating", "old"]];
+pub(super) const NEEDS_LOG: [&str; 5] = ["locked", "workers", "isolating", "demote", "expel"];
 
 pub(super) fn is_legal(a: &str, b: &str) -> bool {
-    !ILLEGAL_PAIRS.contains(&[a, b]) && !ILLEGAL_PAIRS.contains(&[b, a])
+    let excludes = |a, b| a == "old" && NEEDS_LOG.contains(&b);
+    !excludes(a, b) && !excludes(b, a)
 }
 
 /// A set of features, with one bit for each row.

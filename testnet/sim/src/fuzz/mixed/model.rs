@@ -45,7 +45,10 @@ impl Run<'_> {
         let all = job.wishes.iter().filter(|it| it.field == field);
         let is_certain = |it: &&Wish| {
             let is_stored = |(_, is_copied)| {
-                !self.erased.contains(&it.node) || (is_copied && self.erased.len() == 1)
+                // A demotion deletes the node's declarations.
+                let losses = self.erased.len() + self.demoted.len();
+                let is_lost = self.erased.contains(&it.node) || self.demoted.contains_key(&it.node);
+                !is_lost || (is_copied && losses == 1)
             };
             !it.is_conditional && it.acknowledged.is_some_and(is_stored)
         };

@@ -69,6 +69,8 @@ pub(super) struct Run<'a> {
     pub(super) destroyed: BTreeSet<NodeId>,
     /// The machines that have lost data, including those that were restored.
     pub(super) erased: Vec<NodeId>,
+    /// The admins that were demoted, and whether each is promoted again when the faults end.
+    pub(super) demoted: BTreeMap<NodeId, bool>,
     pub(super) history: History,
     /// The time of the first step that can keep a command from a node.
     pub(super) first_fault: Option<Time>,
@@ -97,6 +99,7 @@ impl Plan {
             backups: BTreeMap::new(),
             destroyed: BTreeSet::new(),
             erased: Vec::new(),
+            demoted: BTreeMap::new(),
             history: History::default(),
             first_fault: None,
             active: Vec::new(),

@@ -52,12 +52,13 @@ pub(super) struct History {
     outdated: BTreeMap<(NodeId, String), Time>,
 }
 
-/// No machine runs a job that does not allow it, and no worker stores one.
-fn confinement(machine: &Machine) -> Verdict {
+/// No machine runs a job that does not allow it, and no worker stores one. [`Run::dismissal`] judges the records of a
+/// former admin.
+fn confinement(machine: &Machine, is_demoted: bool) -> Verdict {
     let workers = machine
         .engine
         .iter()
-        .filter(|it| !it.roster().is_admin(&machine.node));
+        .filter(|it| !is_demoted && !it.roster().is_admin(&machine.node));
     let stored = workers.flat_map(|it| it.jobs()).map(|job| &*job.spec);
     let mut specs = machine
         .processes()
@@ -113,7 +114,8 @@ impl Run<'_> {
             }
         }
         for machine in self.world.live() {
-            verdicts.push(("confinement", confinement(machine)));
+            let is_demoted = self.demoted.contains_key(&machine.node);
+            verdicts.push(("confinement", confinement(machine, is_demoted)));
             verdicts.extend(machine.volumes.destroyed.first().map(|name| {
                 (
                     "writes",
