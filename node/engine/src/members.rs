@@ -265,3 +265,11 @@ impl Members {
 pub(crate) fn counts(node: &NodeId, gossip: &Gossip) -> bool {
     gossip.roster().is_member(node) && !gossip.is_removed(node)
 }
+
+/// Whether a node is known to be down. One that a partial view lacks may be alive, unless it was removed or expelled.
+pub(crate) fn is_down(node: &NodeId, gossip: &Gossip) -> bool {
+    match gossip.state(node) {
+        Some(state) => !state.is_live(),
+        None => gossip.sees_all() || gossip.has_left(node),
+    }
+}

@@ -25,7 +25,7 @@ use crate::owner::Owner;
 use crate::owner::leases::grants::could_lease;
 use crate::owner::replication::owner_set::may_act;
 use crate::owner::timers::Timer;
-use crate::{saved, text};
+use crate::{members, saved, text};
 use rollout::Step;
 pub(super) use rollout::Updates;
 
@@ -282,11 +282,8 @@ impl Owner {
         let Some((job, old)) = self.jobs.get(&id).zip(self.jobs.get(&before)) else {
             return false;
         };
-        let (need, is_offline) = (need_of(&job.spec), |node: &NodeId| {
-            ctx.gossip
-                .state(node)
-                .map_or_else(|| ctx.gossip.sees_all(), |it| !it.is_live())
-        });
+        let need = need_of(&job.spec);
+        let is_offline = |node: &NodeId| members::is_down(node, ctx.gossip);
         let is_down = old
             .placed()
             .all(|(_, task)| task.node.as_ref().is_none_or(is_offline));

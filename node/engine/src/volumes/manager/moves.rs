@@ -8,6 +8,7 @@ use starling_wire::{NodeId, Time, VolumeCopy};
 use super::copies::not_copied;
 use super::{Manager, RETRY_DELAY};
 use crate::effect::{CommandError, EventKind, Reply};
+use crate::members::is_down;
 use crate::saved::volumes as rows;
 use crate::volumes::copies::Handover;
 use crate::volumes::groups::Group;
@@ -46,12 +47,7 @@ impl Manager<'_> {
                 .binding_volumes()
                 .filter_map(|n| self.volumes.get(n))
             {
-                // A node that the view lacks is only known to be gone if the view is complete.
-                let gone = home.node.filter(|node| {
-                    let state = gossip.state(node);
-                    state.map_or_else(|| gossip.sees_all(), |state| !state.is_live())
-                });
-                if let Some(gone) = gone {
+                if let Some(gone) = home.node.filter(|node| is_down(node, gossip)) {
                     let voters = Voters::on(gone, None, self.ctx.members, gossip);
                     if voters.live() < voters.majority() {
                         is_due = false;
