@@ -31,6 +31,11 @@ pub(super) fn has_lost_grantors(current: &Current, ctx: &Ctx<'_>) -> bool {
     current.is_leased && are_lost(&current.owners, ctx)
 }
 
+/// Whether the next at-most-once version must have the owners of this one.
+pub(super) fn binds_grantors(current: &Current, ctx: &Ctx<'_>) -> bool {
+    current.is_leased && current.phase != Phase::Vacated && !has_lost_grantors(current, ctx)
+}
+
 impl Owner {
     pub(super) fn reconcile_service(
         &mut self,
@@ -351,9 +356,7 @@ impl Owner {
         }
         spec.set_version(Some(version));
         let grantors = (spec.partition == Partition::Stop).then(|| {
-            let binding = current.filter(|it| {
-                it.is_leased && it.phase != Phase::Vacated && !has_lost_grantors(it, ctx)
-            });
+            let binding = current.filter(|it| binds_grantors(it, ctx));
             binding.map_or_else(|| choose_grantors(&spec, ctx), |it| it.owners.clone())
         });
         let planned = current.map_or(0, |it| it.planned);

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use starling_wire::declared::{Entry, Name, Phase, Transition, Verb, Version};
+use starling_wire::job::Partition;
 use starling_wire::{JobId, JobSpec, SpecError, Time};
 
-use super::actions::has_lost_grantors;
+use super::actions::{binds_grantors, has_lost_grantors};
 use super::{Pass, declares, is_holder};
 use crate::batch::BatchCommand;
 use crate::context::Ctx;
@@ -254,8 +255,14 @@ impl Owner {
                 state: "running".to_owned(),
             }));
         }
+        // The declaration takes effect even if the job cannot be created now, so all checks precede it.
+        let current = service.current.as_ref();
+        let binding =
+            current.filter(|it| goal.spec.partition == Partition::Stop && binds_grantors(it, ctx));
+        let grantors = binding.map(|it| it.owners.clone()).unwrap_or_default();
         let checked = check_storage(ctx)
             .and_then(|()| check_feasible(&goal.spec, false, ctx))
+            .and_then(|()| Ok(check_worker_grantors(grantors, &goal.spec, ctx).map(drop)?))
             .and_then(|()| self.make_space(&goal.spec, ctx));
         if let Err(error) = checked {
             return Some(Err(error));
