@@ -85,7 +85,7 @@ impl Run<'_> {
             return Some("half of the lease's owners were destroyed");
         }
         if self.is_unsigned(job) {
-            return Some("only an admin that was demoted meanwhile has accepted it");
+            return Some("no remaining admin has known it");
         }
         let is_flagged = |(node, it): (_, &starling_engine::Job)| {
             it.actor == node

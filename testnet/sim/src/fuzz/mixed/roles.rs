@@ -1,8 +1,8 @@
 //! Demotes, promotes and expels nodes. One admin makes all changes, so they never conflict.
 
-use starling_engine::Command;
 use starling_engine::declared::name_of;
 use starling_engine::trust::TrustCommand;
+use starling_engine::{Command, Job};
 use starling_wire::NodeId;
 use starling_wire::job::Partition;
 use starling_wire::trust::{Action, NodeRole};
@@ -48,7 +48,9 @@ impl Run<'_> {
 
     pub(super) fn expel(&mut self, node: NodeId) -> Option<()> {
         let name = String::new();
-        self.append(Action::Expel { node, name })
+        self.append(Action::Expel { node, name })?;
+        self.expelled.insert(node);
+        Some(())
     }
 
     /// Promotes the demoted nodes that should return.
@@ -63,7 +65,7 @@ impl Run<'_> {
         }
     }
 
-    /// A former admin gives up the unfinished jobs that exclude it, except those whose leases it grants.
+    /// A former admin gives up the unfinished jobs that exclude it, except those whose leases it grants or that no admin knows.
     pub(super) fn dismissal(&self) -> Verdict {
         let former = self
             .world
@@ -80,7 +82,11 @@ impl Run<'_> {
             open.filter(|job| !permits(machine, &job.spec))
                 .map(|job| (machine.node, job))
         });
-        kept.next()
+        let is_signed = |job: &Job| {
+            let submitted = number_of(&job.spec).and_then(|it| self.jobs.get(&it));
+            submitted.is_none_or(|it| !self.is_unsigned(it))
+        };
+        kept.find(|(_, job)| is_signed(job))
             .map(|(node, job)| {
                 format!(
                     "{node:?} was demoted, and keeps {} with the owners {:?}",
@@ -90,13 +96,15 @@ impl Run<'_> {
             .into()
     }
 
-    /// Whether a former admin has accepted a job of which no admin has learned. Its signature is void.
+    /// Whether only former admins have known a job, so that none can sign it again.
     pub(super) fn is_unsigned(&self, job: &Submitted) -> bool {
         let engines = self.world.live().flat_map(|it| &it.engine);
         let mut admins = engines.filter(|it| it.roster().is_admin(&it.gossip().me()));
         let mut open = self.records(job.number).filter(|it| !it.1.state.is_over());
+        let is_former =
+            |node: &NodeId| self.demoted.contains_key(node) || self.expelled.contains(node);
         let name = name_of(&job.spec);
-        open.any(|(_, it)| self.demoted.contains_key(&it.actor))
+        open.any(|(_, it)| is_former(&it.taker))
             && admins.all(|it| {
                 it.declarations().service(&name).is_none()
                     && it.jobs().all(|it| number_of(&it.spec) != Some(job.number))

@@ -71,6 +71,7 @@ pub(super) struct Run<'a> {
     pub(super) erased: Vec<NodeId>,
     /// The admins that were demoted, and whether each is promoted again when the faults end.
     pub(super) demoted: BTreeMap<NodeId, bool>,
+    pub(super) expelled: BTreeSet<NodeId>,
     pub(super) history: History,
     /// The time of the first step that can keep a command from a node.
     pub(super) first_fault: Option<Time>,
@@ -100,6 +101,7 @@ impl Plan {
             destroyed: BTreeSet::new(),
             erased: Vec::new(),
             demoted: BTreeMap::new(),
+            expelled: BTreeSet::new(),
             history: History::default(),
             first_fault: None,
             active: Vec::new(),

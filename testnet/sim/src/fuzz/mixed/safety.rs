@@ -181,11 +181,10 @@ impl Run<'_> {
         }
         for node in &self.cluster.nodes[..self.plan.nodes] {
             if let Some(engine) = world.engine(*node) {
-                let (removed, members): (Vec<NodeId>, Vec<_>) = self
-                    .cluster
-                    .nodes
-                    .iter()
-                    .partition(|it| engine.gossip().is_removed(it));
+                let (removed, members): (Vec<NodeId>, Vec<_>) =
+                    self.cluster.nodes.iter().partition(|it| {
+                        engine.gossip().is_removed(it) || engine.roster().is_expelled(it)
+                    });
                 if members.len() < 3 || removed.iter().any(|it| world.engine(*it).is_some()) {
                     history.overruled.insert(*node, world.now());
                 } else if history
