@@ -117,9 +117,12 @@ impl Declarations {
     /// Whether a job must stop. A job whose commands have not arrived here need not.
     pub(crate) fn is_obsolete(&self, job: &Orphan) -> bool {
         let Some(service) = self.service(&job.name) else {
+            // Its row was deleted after `down`, or was lost with all admins.
+            let down = self.project(&job.name.0).map(|it| it.down.stamp.at);
             return job
                 .version
-                .is_some_and(|it| self.is_purged(&job.name.0, it.run));
+                .zip(down)
+                .is_some_and(|(it, down)| it.run < down);
         };
         let version = job.version.unwrap_or_default();
         let is_ahead =

@@ -2,6 +2,8 @@
 
 use starling_engine::declared::Change;
 use starling_sim::sim::World;
+use starling_wire::Message;
+use starling_wire::jobs::JobMessage;
 use starling_wire::trust::NodeRole;
 
 use super::{SECOND, apply, change, cluster, versions, web};
@@ -33,4 +35,32 @@ fn a_former_admin_does_not_restart_a_service_that_was_stopped_meanwhile() {
             world.boot(former);
         }
     }
+}
+
+#[test]
+fn down_stops_a_service_whose_declaration_was_lost_with_its_owners() {
+    let (mut world, nodes) = cluster(1, 4);
+    let host = nodes[3];
+    world.lock(&nodes[..3], &[host]);
+    world.run_for(10 * SECOND);
+    let mut spec = web("1");
+    let name = &world.machines[&host].fixed.name;
+    spec.constraints
+        .push(format!("name={name}").parse().unwrap());
+    apply(&mut world, nodes[0], &[spec]);
+    world.run_for(10 * SECOND);
+    nodes[1..3].iter().for_each(|node| world.lose(*node));
+    world.loses = Some(Box::new(|_, _, message| {
+        !matches!(message, Message::Jobs(JobMessage::Trust(_)))
+    }));
+    grant(&mut world, nodes[0], host, NodeRole::Admin);
+    world.run_for(SECOND);
+    world.lose(nodes[0]);
+    world.loses = None;
+    world.run_for(200 * SECOND);
+    let table = world.engine(host).unwrap().declarations();
+    assert_eq!(table.services(None).count(), 0);
+    assert_eq!(versions(&world), ["1"]);
+    change(&mut world, host, Change::Down("home".into()));
+    assert!(world.run_until(60 * SECOND, |world| versions(world).is_empty()));
 }
