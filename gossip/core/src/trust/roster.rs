@@ -253,7 +253,7 @@ impl Conflict {
                 "{signer} {change} and lost its role at the same time; this node keeps the change until an admin decides"
             ),
             _ => format!(
-                "{signer} {change}, which contradicts a change that this node saw first; other nodes may ignore later changes. \
+                "{signer} {change}, which contradicts a change that this node saw first, so {signer} has lost here. \
                  Expel the wrong node with the recovery key or a third admin, on a node where the right one won. \
                  Without either, expel it on the right one, and join the nodes where it won again with new keys"
             ),

@@ -72,31 +72,118 @@ async fn removals_survive_the_demotion_of_their_signer_while_it_is_off() {
     world.end().await;
 }
 
+/// Creates the recovery key, and returns the flag that passes it.
+async fn recovery_flag(world: &World) -> String {
+    let key = world.root().join("recovery.key");
+    std::fs::write(&key, cli(world, 0, "recovery-key").await).unwrap();
+    format!("--recovery-key {}", key.display())
+}
+
+async fn status_shows(world: &World, at: usize, text: &str, is_shown: bool) {
+    until("the status has changed", SOON, async || {
+        let status = world.cli(at, &words("status --json")).await.out;
+        (status.contains(text) == is_shown)
+            .then_some(())
+            .ok_or(status)
+    })
+    .await;
+}
+
+/// Applies the service `shop/web` for one node.
+async fn apply_web(world: &World, at: usize, node: &str) {
+    let file = world.root().join("shop.toml");
+    let text = format!(
+        "project = 'shop'\nname = 'web'\nrestart = 'always'\ncommand = ['sleep', '1000']\nconstraints = ['name={node}']"
+    );
+    std::fs::write(&file, text).unwrap();
+    cli(world, at, &format!("apply -f {}", file.display())).await;
+}
+
+#[tokio::test]
+async fn tasks_that_outlive_all_admins_are_reported_until_their_project_is_down() {
+    let mut world = World::of(3).await;
+    let key = recovery_flag(&world).await;
+    add(&mut world, 0, &["--role", "worker"], 4).await;
+    apply_web(&world, 0, "node-3").await;
+    for at in 0..3 {
+        world.member(at).signal(rustix::process::Signal::STOP);
+    }
+    for at in 0..3 {
+        world.fleet.kill(at, false);
+    }
+    cli(&world, 3, &format!("trust grant node-3 --role admin {key}")).await;
+    for at in 0..3 {
+        cli(&world, 3, &format!("expel node-{at}")).await;
+    }
+    let problem = "on node-3, tasks of shop/web run, but no reachable node has their job";
+    status_shows(&world, 3, problem, true).await;
+    cli(&world, 3, "down shop").await;
+    status_shows(&world, 3, problem, false).await;
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_job_that_only_an_expelled_admin_has_signed_is_reported() {
+    let mut world = World::of(2).await;
+    add(&mut world, 0, &["--role", "worker"], 3).await;
+    // Meanwhile all nodes save the addresses of their peers.
+    cli(&world, 0, "run --wait -- sleep 1").await;
+    for at in 0..3 {
+        world.keep_address(at).await;
+    }
+    lose(&mut world, 0).await;
+    apply_web(&world, 1, "node-2").await;
+    let job = world.first_job(1).await;
+    world.fleet.hang_up(2).await.unwrap();
+    lose(&mut world, 1).await;
+    world.boot(0).await;
+    cli(&world, 0, "expel node-1").await;
+    world.boot(2).await;
+    let problem = "on node-2, shop/web has a version that only a former admin has signed";
+    status_shows(&world, 0, problem, true).await;
+    cli(&world, 0, &format!("stop {job}")).await;
+    world.over(0, &job).await;
+    apply_web(&world, 0, "node-2").await;
+    status_shows(&world, 0, problem, false).await;
+    world.end().await;
+}
+
+const CONFLICT: &str = "on node-0, node-1 changed the role of node-0, which contradicts";
+
 #[tokio::test]
 async fn the_recovery_key_ends_the_warning_about_admins_that_demoted_each_other() {
     let mut world = World::of(2).await;
-    let key = world.root().join("recovery.key");
-    std::fs::write(&key, cli(&world, 0, "recovery-key").await).unwrap();
+    let key = recovery_flag(&world).await;
+    demote_each_other(&mut world).await;
+    cli(&world, 0, &format!("expel node-1 {key}")).await;
+    status_shows(&world, 0, "contradicts", false).await;
+    world.end().await;
+}
+
+#[tokio::test]
+async fn an_expulsion_ends_the_warning_about_a_dispute_without_a_recovery_key() {
+    let mut world = World::of(2).await;
+    demote_each_other(&mut world).await;
+    cli(&world, 0, "expel node-1").await;
+    status_shows(&world, 0, "contradicts", false).await;
+    let late = format!("expel node-1 {}", recovery_flag(&world).await);
+    let error = world.cli(0, &words(&late)).await.fails(1);
+    assert!(error.contains("cannot decide its dispute"), "{error}");
+    world.end().await;
+}
+
+async fn demote_each_other(world: &mut World) {
     for at in 0..2 {
         world.has_address_book(at).await;
         world.keep_address(at).await;
     }
-    lose(&mut world, 1).await;
-    cli(&world, 0, "trust grant node-1 --role worker").await;
-    lose(&mut world, 0).await;
+    lose(world, 1).await;
+    cli(world, 0, "trust grant node-1 --role worker").await;
+    lose(world, 0).await;
     world.boot(1).await;
-    cli(&world, 1, "trust grant node-0 --role worker").await;
+    cli(world, 1, "trust grant node-0 --role worker").await;
     world.boot(0).await;
-    let conflict = "node-1 changed the role of node-0, which contradicts";
-    let warns = async || world.cli(0, &["status"]).await.out.contains(conflict);
-    until("the conflict is shown", SOON, async || {
-        warns().await.then_some(()).ok_or_else(String::new)
-    })
-    .await;
-    let expel = format!("expel node-1 --recovery-key {}", key.display());
-    cli(&world, 0, &expel).await;
-    assert!(!warns().await);
-    world.end().await;
+    status_shows(world, 0, CONFLICT, true).await;
 }
 
 #[tokio::test]

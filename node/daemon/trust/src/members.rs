@@ -95,7 +95,17 @@ impl Members<'_> {
                 .into_iter()
                 .chain(before.settlement(&action))
             {
-                self.append(action, signer.clone()).await?;
+                let is_repeated = matches!(&action, Action::Expel { node, .. } if before.roster.is_expelled(node));
+                match self.append(action, signer.clone()).await {
+                    // The signer's rights are later than the dispute, so the other side does not accept them.
+                    Err(error) if is_repeated && error.code == codes::IMPOSSIBLE => {
+                        return Err(impossible(
+                            "the node is expelled here, and this key cannot decide its dispute on other nodes",
+                            "join the nodes that still report the conflict again, with new keys",
+                        ));
+                    }
+                    appended => appended?,
+                }
             }
         }
         let mut changed = self.snapshot().await?.report(&action);

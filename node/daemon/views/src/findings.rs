@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use starling_api::{Answer, HealthLevel, JobSummary, NodeRef, NodeState, NodeView, Problem};
 use starling_engine::trust::shares_pod_network;
-use starling_engine::{Engine, JobState};
+use starling_engine::{Engine, Job, JobState};
 use starling_wire::declared::Phase;
-use starling_wire::{JobId, labels};
+use starling_wire::{JobId, JobSpec, NodeId, labels};
 
 use crate::names;
 
@@ -29,6 +29,43 @@ pub struct NodeFindings {
     used: Vec<(JobId, String)>,
     /// The qualified names of the declared services that should have a job.
     declared: Vec<String>,
+    /// The jobs with tasks on the node and without a live owner, each with its problem if no node has its record.
+    orphans: Vec<(JobId, String)>,
+}
+
+fn label(id: JobId, spec: Option<&JobSpec>) -> String {
+    let name = spec.and_then(|it| names::qualified(&it.project, &it.name));
+    name.unwrap_or_else(|| format!("job {id}"))
+}
+
+fn orphans(engine: &Engine) -> Vec<(JobId, String)> {
+    let is_live = |node: &NodeId| engine.gossip().state(node).is_some_and(|it| it.is_live());
+    let running = engine.held().filter(|it| it.runs && !is_live(&it.owner));
+    let running: BTreeSet<JobId> = running.map(|it| it.task.job).collect();
+    let hosted = engine.hosted().filter(|it| running.contains(&it.job));
+    let orphans = hosted.map(|it| {
+        let remedy = match it.spec.filter(|it| it.is_declarable()) {
+            Some(spec) => format!("apply its file again, or run `starling down {}`", spec.project),
+            None => "they stop when that daemon is shut down".to_owned(),
+        };
+        let name = label(it.job, it.spec);
+        let text = format!(
+            "tasks of {name} run, but no reachable node has their job; if its owners are lost for good, {remedy}"
+        );
+        (it.job, text)
+    });
+    orphans.collect()
+}
+
+/// The problem of a job that a worker acts for, if no admin can take it over.
+fn unsigned(engine: &Engine, job: &Job) -> Option<String> {
+    (!engine.is_signed(job.id)).then(|| {
+        let (name, id) = (label(job.id, Some(&job.spec)), job.id);
+        format!(
+            "{name} has a version that only a former admin has signed, so it starts no new tasks; \
+             run `starling stop {id}`, and apply or submit it again"
+        )
+    })
 }
 
 impl NodeFindings {
@@ -58,6 +95,9 @@ impl NodeFindings {
                     .next()
                     .map(|it| (job.id, it.host.clone())),
             );
+            let unsigned =
+                unsigned(engine, job).map(|text| (HealthLevel::Warning, Some(job.id), text));
+            found.problems.extend(unsigned);
             let is_restricted = restricted.contains(job.spec.project.as_str());
             let routes = job.spec.published();
             let routes = routes.map(|it| (job.id, [&*it.host, &it.path].concat(), is_restricted));
@@ -69,6 +109,7 @@ impl NodeFindings {
                     .map(|it| (job.id, job.spec.resolve_name(it))),
             );
         }
+        found.orphans = orphans(engine);
         let services = table
             .services(None)
             .filter(|it| with_declared && table.should_run(it));
@@ -152,6 +193,20 @@ pub fn problems(
             let mut own = problem(*level, *job, format!("on {}, {text}", node.label()));
             own.node = Some(node.id.clone());
             problems.push(own);
+        }
+        let is_listed = |job: &JobId| jobs.items.iter().any(|it| it.id == job.to_string());
+        for (_, text) in part
+            .orphans
+            .iter()
+            .filter(|it| jobs.silent.is_empty() && !is_listed(&it.0))
+        {
+            let mut orphan = problem(
+                HealthLevel::Error,
+                None,
+                format!("on {}, {text}", node.label()),
+            );
+            orphan.node = Some(node.id.clone());
+            problems.push(orphan);
         }
         problems.extend(part.published.iter().filter_map(|(job, host)| {
             let cause = no_ingress.as_ref()?;

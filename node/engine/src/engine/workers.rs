@@ -43,6 +43,12 @@ impl Engine {
         Some(self.proofs.owner_proof(job, spec))
     }
 
+    /// Whether this node may start tasks of a job that it owns. A worker needs the signature of a current admin.
+    #[doc(hidden)]
+    pub fn is_signed(&self, job: JobId) -> bool {
+        self.proofs.is_authorized(job, &self.gossip)
+    }
+
     /// Returns the spec of a job if `host` is an admin, or if an admin has signed the job and an owner has placed it on
     /// `host`, now or earlier.
     pub fn check_claim(

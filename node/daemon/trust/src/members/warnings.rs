@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use starling_engine::Engine;
-use starling_engine::trust::{CLOCK_TOLERANCE, Conflict, Mode, Roster};
+use starling_engine::trust::{CLOCK_TOLERANCE, Conflict, Mode};
 use starling_wire::NodeId;
 use starling_wire::trust::{Action, KeyId, UserRole};
 
@@ -40,10 +40,9 @@ impl Snapshot {
                 name.label()
             )
         }));
-        let conflicts = roster.conflicts().iter();
-        let conflicts = conflicts.filter(|it| !matches!(it, Conflict::Kept { .. }));
-        let conflicts = conflicts.filter(|it| !is_decided(it, roster));
-        warnings.extend(conflicts.map(|it| it.describe(|node| self.node(node).label().to_owned())));
+        let others = roster.conflicts().iter();
+        let others = others.filter(|it| matches!(it, Conflict::OtherGenesis(_)));
+        warnings.extend(others.map(ToString::to_string));
         if !roster.isolated().is_empty() {
             warnings.extend(self.below(ISOLATION_PROTOCOL).filter(|it| roster.is_admin(it)).map(|node| {
                 format!(
@@ -89,7 +88,17 @@ impl Snapshot {
         });
         let is_behind = self.log_date.since(self.date) > CLOCK_TOLERANCE;
         let clock = "the clock is earlier than the membership log, so tokens and users with an expiry are refused; set the clock";
-        kept.chain(is_behind.then(|| clock.to_owned())).collect()
+        let clock = is_behind.then(|| clock.to_owned());
+        kept.chain(self.disputes()).chain(clock).collect()
+    }
+
+    /// The disputes whose loser is still a member here. The nodes where it has won report the opposite.
+    fn disputes(&self) -> BTreeSet<String> {
+        let open = self.roster.conflicts().iter().filter(
+            |it| matches!(it, Conflict::Disputed { signer, .. } if !self.roster.is_expelled(signer)),
+        );
+        open.map(|it| it.describe(|node| self.node(node).label().to_owned()))
+            .collect()
     }
 
     /// The signers and actions of the restrictions that are in force only on this node.
@@ -147,20 +156,6 @@ impl Snapshot {
         let open = open.filter(|it| !it.is_empty() && self.roster.project_user(it).is_none());
         open.cloned().collect()
     }
-}
-
-/// Whether a third party has expelled the loser of a dispute. The log keeps the conflict, but all nodes agree again.
-fn is_decided(conflict: &Conflict, roster: &Roster) -> bool {
-    let Conflict::Disputed {
-        signer,
-        action: Action::Grant { node, .. } | Action::Expel { node, .. },
-        ..
-    } = conflict
-    else {
-        return false;
-    };
-    let expulsion = roster.expelled().get(signer);
-    expulsion.is_some_and(|it| it.by != *node)
 }
 
 fn removes(action: &Action, subject: &NodeId) -> bool {
