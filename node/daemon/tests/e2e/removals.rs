@@ -122,8 +122,8 @@ async fn tasks_that_outlive_all_admins_are_reported_until_their_project_is_down(
     world.end().await;
 }
 
-#[tokio::test]
-async fn a_job_that_only_an_expelled_admin_has_signed_is_reported() {
+/// A cluster whose stopped worker node-2 has a job that only the expelled node-1 has known.
+async fn with_unsigned_job() -> (World, String) {
     let mut world = World::of(2).await;
     add(&mut world, 0, &["--role", "worker"], 3).await;
     // Meanwhile all nodes save the addresses of their peers.
@@ -138,6 +138,31 @@ async fn a_job_that_only_an_expelled_admin_has_signed_is_reported() {
     lose(&mut world, 1).await;
     world.boot(0).await;
     cli(&world, 0, "expel node-1").await;
+    (world, job)
+}
+
+#[tokio::test]
+async fn a_worker_that_rejoins_with_a_new_key_forgets_a_job_that_nobody_can_own() {
+    let (mut world, job) = with_unsigned_job().await;
+    world.fleet.kill(2, false);
+    std::fs::remove_file(world.member(2).dir.join("node.key")).unwrap();
+    let token = cli(&world, 0, "token --role worker").await;
+    world.fleet.members[2].flags = vec!["--join".to_owned(), token.trim().to_owned()];
+    world.boot(2).await;
+    world.formed(2).await;
+    for at in [2, 0] {
+        until("the job is forgotten", SOON, async || {
+            let jobs = cli(&world, at, "ps --all --json").await;
+            (!jobs.contains(&job)).then_some(()).ok_or(jobs)
+        })
+        .await;
+    }
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_job_that_only_an_expelled_admin_has_signed_is_reported() {
+    let (mut world, job) = with_unsigned_job().await;
     world.boot(2).await;
     let problem = "on node-2, shop/web has a version that only a former admin has signed";
     status_shows(&world, 0, problem, true).await;

@@ -71,7 +71,8 @@ impl Owner {
         }
     }
 
-    /// Whether this node has handed over a version whose owners are all gone, and which is no longer declared.
+    /// Whether this node has the record of a job whose owners are all gone, and which is no longer declared or which no
+    /// other node would accept, for lack of a valid signature.
     pub(super) fn is_abandoned(&self, job: &Job, ctx: &Ctx<'_>) -> bool {
         let orphan = || Orphan {
             name: name_of(&job.spec),
@@ -82,7 +83,7 @@ impl Owner {
             .iter()
             .chain([&job.actor])
             .all(|it| *it != ctx.me && !ctx.is_alive(it))
-            && self.is_declared(&job.spec)
-            && self.declarations().is_obsolete(&orphan())
+            && (!ctx.proofs.is_authorized(job.id, ctx.gossip)
+                || (self.is_declared(&job.spec) && self.declarations().is_obsolete(&orphan())))
     }
 }
