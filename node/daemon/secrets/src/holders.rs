@@ -42,7 +42,8 @@ pub(crate) fn covers(theirs: &Entry, own: &Entry) -> bool {
 }
 
 /// Whether `me` may delete its entry, given the entries that other nodes have confirmed. A node defers only to nodes
-/// that rank higher, so nodes with different views never all delete a value.
+/// that rank higher, so nodes with different views never all delete a value. An admin keeps its removals, because its
+/// backup may be the only one that lists them.
 pub(crate) fn may_drop(
     me: NodeId,
     own: &Entry,
@@ -51,7 +52,8 @@ pub(crate) fn may_drop(
 ) -> bool {
     let holders = holders(&own.id, admins);
     let has_it = |node| confirmed.get(node).is_some_and(|it| covers(it, own));
-    !holders.is_empty() && !holders.contains(&me) && holders.iter().all(has_it)
+    let is_needed = holders.contains(&me) || own.is_removed && admins.contains(&me);
+    !holders.is_empty() && !is_needed && holders.iter().all(has_it)
 }
 
 /// The versions of a secret that are too old to remain. `versions` lists the oldest first.
@@ -149,7 +151,8 @@ mod tests {
                 repair(&mut stored, *node, (&all, &all));
             }
             let expected = BTreeSet::from_iter(holders(&id("db", 1), &all));
-            prop_assert_eq!(stored.keys().copied().collect::<BTreeSet<_>>(), expected);
+            let nodes = BTreeSet::from_iter(stored.keys().copied());
+            prop_assert!(nodes == expected || is_removed && nodes.is_superset(&expected));
             prop_assert!(stored.values().all(|it| it.is_removed == is_removed));
         }
     }

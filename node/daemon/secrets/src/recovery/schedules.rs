@@ -131,6 +131,11 @@ fn schedule(seed: u64) {
 }
 
 #[test]
+fn a_removal_on_an_admin_that_is_no_holder_stays_in_the_backups() {
+    [1225, 1270, 1347].into_iter().for_each(schedule);
+}
+
+#[test]
 fn a_worker_cannot_forge_or_omit_a_value_unnoticed() {
     let mut cluster = Cluster::of(1, (1..=1, 3), &[CAPABILITY], start);
     let (admin, [node, faulty, honest]) =
