@@ -31,6 +31,9 @@ pub struct Problem {
     /// Name of the affected volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<String>,
+    /// The project of tasks that run although no reachable node has their job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }
 
 impl Problem {
@@ -42,6 +45,7 @@ impl Problem {
             job: None,
             node: None,
             volume: None,
+            project: None,
         }
     }
 }

@@ -22,6 +22,8 @@ const MAX_ROUNDS: usize = 4;
 const CONCURRENT_STOPS: usize = 64;
 /// Maximum time to wait for a job that has no task on a reachable node. It may not finish before a node returns.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum time for tasks without a job to learn that their project is down, and to exit.
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Deployer<'_> {
     /// Stops the jobs of a project and waits until their tasks have exited. Then removes the secrets that `apply`
@@ -78,9 +80,31 @@ impl Deployer<'_> {
                 failures.push("run `down` again to retry".to_owned());
                 return Err(DeployError::Other(failures.join("\n  ")));
             }
+            self.await_orphans(project).await?;
             self.remove_secrets(project).await?;
             Ok(stopped)
         })
+    }
+
+    /// Waits for the tasks whose job is lost. Their nodes stop them when they next ask an admin.
+    async fn await_orphans(&self, project: &str) -> Result<(), DeployError> {
+        let (begin, mut pause) = (Instant::now(), POLL_INTERVAL.first);
+        // An older daemon has no status.
+        while let Ok(status) = self.client.status().await
+            && (status.problems.iter()).any(|it| it.project.as_deref() == Some(project))
+        {
+            if pause == POLL_INTERVAL.first {
+                self.note("stopping tasks whose job is lost");
+            } else if begin.elapsed() > ORPHAN_TIMEOUT {
+                return Err(DeployError::Other(format!(
+                    "tasks whose job is lost did not exit within {}; `starling status` names their nodes",
+                    duration(ORPHAN_TIMEOUT)
+                )));
+            }
+            sleep(pause).await;
+            pause = POLL_INTERVAL.after(pause);
+        }
+        Ok(())
     }
 
     /// Stops a job, unless it has finished in the meantime.

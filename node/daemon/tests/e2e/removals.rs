@@ -118,7 +118,8 @@ async fn tasks_that_outlive_all_admins_are_reported_until_their_project_is_down(
     let problem = "on node-3, tasks of shop/web run, but no reachable node has their job";
     status_shows(&world, 3, problem, true).await;
     cli(&world, 3, "down shop").await;
-    status_shows(&world, 3, problem, false).await;
+    let status = world.member(3).client.status().await.unwrap();
+    assert!(!format!("{status:?}").contains(problem), "{status:?}");
     world.end().await;
 }
 

@@ -30,7 +30,15 @@ pub struct NodeFindings {
     /// The qualified names of the declared services that should have a job.
     declared: Vec<String>,
     /// The jobs with tasks on the node and without a live owner, each with its problem if no node has its record.
-    orphans: Vec<(JobId, String)>,
+    orphans: Vec<Orphan>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Orphan {
+    job: JobId,
+    /// The project whose `down` stops the tasks.
+    project: Option<String>,
+    text: String,
 }
 
 fn label(id: JobId, spec: Option<&JobSpec>) -> String {
@@ -38,21 +46,22 @@ fn label(id: JobId, spec: Option<&JobSpec>) -> String {
     name.unwrap_or_else(|| format!("job {id}"))
 }
 
-fn orphans(engine: &Engine) -> Vec<(JobId, String)> {
+fn orphans(engine: &Engine) -> Vec<Orphan> {
     let is_live = |node: &NodeId| engine.gossip().state(node).is_some_and(|it| it.is_live());
     let running = engine.held().filter(|it| it.runs && !is_live(&it.owner));
     let running: BTreeSet<JobId> = running.map(|it| it.task.job).collect();
     let hosted = engine.hosted().filter(|it| running.contains(&it.job));
     let orphans = hosted.map(|it| {
-        let remedy = match it.spec.filter(|it| it.is_declarable()) {
-            Some(spec) => format!("apply its file again, or run `starling down {}`", spec.project),
+        let project = it.spec.filter(|it| it.is_declarable()).map(|it| it.project.clone());
+        let remedy = match &project {
+            Some(project) => format!("apply its file again, or run `starling down {project}`"),
             None => "they stop when that daemon is shut down".to_owned(),
         };
         let name = label(it.job, it.spec);
         let text = format!(
             "tasks of {name} run, but no reachable node has their job; if its owners are lost for good, {remedy}"
         );
-        (it.job, text)
+        Orphan { job: it.job, project, text }
     });
     orphans.collect()
 }
@@ -195,17 +204,17 @@ pub fn problems(
             problems.push(own);
         }
         let is_listed = |job: &JobId| jobs.items.iter().any(|it| it.id == job.to_string());
-        for (_, text) in part
+        for Orphan { project, text, .. } in part
             .orphans
             .iter()
-            .filter(|it| jobs.silent.is_empty() && !is_listed(&it.0))
+            .filter(|it| jobs.silent.is_empty() && !is_listed(&it.job))
         {
             let mut orphan = problem(
                 HealthLevel::Error,
                 None,
                 format!("on {}, {text}", node.label()),
             );
-            orphan.node = Some(node.id.clone());
+            (orphan.node, orphan.project) = (Some(node.id.clone()), project.clone());
             problems.push(orphan);
         }
         problems.extend(part.published.iter().filter_map(|(job, host)| {
