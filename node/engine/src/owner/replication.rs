@@ -61,6 +61,10 @@ impl Replication {
     /// Registers the other owners of a job, current and former.
     pub(super) fn add_job(&mut self, job: &Job, me: NodeId) {
         self.co_owners.insert(job, me);
+        // Changes that were queued for a node without a route are sent only to an owner.
+        job.owners
+            .iter()
+            .for_each(|it| self.replicator.on_reachable(*it));
     }
 
     /// Drops all pending work for a job whose record is deleted.
