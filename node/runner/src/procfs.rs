@@ -116,20 +116,11 @@ impl Tree {
         }
     }
 
-    /// The trees of the children of `root`, with at most `most` processes in total.
-    pub(crate) fn below(root: u32, most: usize) -> Vec<Vec<u32>> {
+    /// The children of `root`.
+    pub(crate) fn children_of(root: u32) -> Vec<u32> {
         let mut tree = Self::of(root);
         tree.next();
-        let children = std::mem::take(&mut tree.waiting);
-        let mut left = most;
-        let trees = children.into_iter().map(|child| {
-            tree.waiting.push(child);
-            let below: Vec<u32> = tree.by_ref().take(left).collect();
-            left -= below.len();
-            tree.waiting.clear();
-            below
-        });
-        trees.take_while(|tree| !tree.is_empty()).collect()
+        tree.waiting
     }
 }
 
@@ -267,7 +258,7 @@ mod tests {
         assert!(children(own).unwrap().contains(&child.id()));
         assert!(all_by_parent()[&own].contains(&child.id()));
         assert!(Tree::of(own).any(|pid| pid == child.id()));
-        assert!(Tree::below(own, 99).contains(&vec![child.id()]));
+        assert!(Tree::children_of(own).contains(&child.id()));
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(!Tree::of(own).any(|pid| pid == child.id()));

@@ -13,6 +13,7 @@ mod position;
 mod pressure;
 mod tasks;
 mod transfers;
+mod trees;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -36,6 +37,7 @@ use own::OwnCpu;
 use pressure::Stalls;
 use tasks::Tasks;
 pub use tasks::{SizedJobs, TaskCpu, TaskUsage};
+use trees::{Processes, Trees};
 
 /// Minimum interval between samples. A faster call repeats the previous sample, because the counters are too coarse.
 const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
@@ -98,6 +100,7 @@ pub struct Sensor {
     stalls: Stalls,
     contention: Contention,
     tasks: Tasks,
+    trees: Trees,
     network: Network,
     taken: Instant,
     last: HostSample,
@@ -122,6 +125,7 @@ impl Sensor {
             stalls: Stalls::new(limits.stalls()),
             contention: Contention::new(),
             tasks: Tasks::default(),
+            trees: Trees::default(),
             limits,
             speeds: BTreeMap::new(),
             network: Network::new(),
@@ -191,7 +195,7 @@ impl Sensor {
         self.last = HostSample {
             cpu_total_millis: cpu_total,
             cpu_used_millis: cpu_used,
-            own_cpu_used_millis: self.own.millis(&own, elapsed).min(cpu_used),
+            own_cpu_used_millis: self.own.millis(own, elapsed).min(cpu_used),
             memory_total,
             memory_available,
             disk_total,
@@ -247,33 +251,30 @@ impl Sensor {
         })
     }
 
-    /// The PIDs of the runner and all task processes, and the PIDs of each task.
-    fn processes(&self) -> (Vec<u32>, Vec<(Key, Vec<u32>)>) {
+    /// The runner with the clock ticks of it and all task processes, and the processes of each task.
+    fn processes(&mut self) -> ((u32, u64), Vec<(Key, Processes)>) {
         let Some(runner) = self.runner.get() else {
-            return (Vec::new(), Vec::new());
+            return Default::default();
         };
-        let pids = self.pids.iter().flat_map(TaskPids::all);
-        let mut known: BTreeMap<u32, Key> = pids.map(|(key, pid)| (pid, key)).collect();
-        let mut own = vec![runner];
-        let mut tasks = Vec::new();
-        let mut take = |tree: Vec<u32>, key: Option<Key>| {
-            own.extend(&tree);
-            tasks.extend(key.map(|key| (key, tree)));
-        };
-        for tree in Tree::below(runner, MAX_PROCESSES) {
-            let key = tree.first().and_then(|first| known.remove(first));
-            take(tree, key);
-        }
+        let known = Vec::from_iter(self.pids.iter().flat_map(TaskPids::all));
         // Containers are children of their runtime, not of the runner.
-        for (pid, key) in known {
-            take(Tree::of(pid).take(MAX_PROCESSES).collect(), Some(key));
-        }
-        (own, tasks)
+        self.trees.update(
+            known
+                .iter()
+                .map(|(_, pid)| *pid)
+                .chain(Tree::children_of(runner)),
+        );
+        let ticks = self.trees.0.values().map(|it| it.ticks);
+        let ticks = ticks.fold(trees::ticks_of(&[runner]), u64::saturating_add);
+        let tasks = known
+            .into_iter()
+            .filter_map(|(key, pid)| Some((key, self.trees.0.get(&pid)?.clone())));
+        ((runner, ticks), tasks.collect())
     }
 
     /// The share of time that work waits for a CPU because of contention. An estimate from thread counts is capped by
     /// the stall time.
-    fn cpu_pressure(&mut self, tasks: &[(Key, Vec<u32>)], stalled: u8, elapsed: Duration) -> u8 {
+    fn cpu_pressure(&mut self, tasks: &[(Key, Processes)], stalled: u8, elapsed: Duration) -> u8 {
         let runner = self.runner.get().unwrap_or(0);
         let may_use = f64::from(self.limits.cpu_millis()) / 1e3;
         let tasks = self.tasks.measure(tasks, runner, elapsed, may_use);

@@ -3,8 +3,6 @@
 
 use std::time::Duration;
 
-use crate::procfs;
-
 /// Tracks the CPU time of a runner's process tree.
 #[derive(Debug, Default)]
 pub(super) struct OwnCpu {
@@ -13,10 +11,9 @@ pub(super) struct OwnCpu {
 }
 
 impl OwnCpu {
-    /// CPU usage of `processes` since the previous call, in millicores. The first process is the runner. Returns 0 for
-    /// the first sample of a runner.
-    pub(super) fn millis(&mut self, processes: &[u32], elapsed: Duration) -> u32 {
-        let runner = processes.first().copied().unwrap_or(0);
+    /// CPU usage since the previous call in millicores, from the clock ticks of the tree `now`. Returns 0 for the first
+    /// sample of a runner.
+    pub(super) fn millis(&mut self, (runner, now): (u32, u64), elapsed: Duration) -> u32 {
         if self.runner != runner {
             *self = Self {
                 runner,
@@ -26,7 +23,6 @@ impl OwnCpu {
         if runner == 0 {
             return 0;
         }
-        let now = ticks_of(processes);
         // A process that exits during the scan may be missed once. The next sample includes it in its parent's times.
         let before = self.ticks.replace(now).unwrap_or(now);
         let used = u128::from(now.saturating_sub(before)) * 1_000_000;
@@ -36,26 +32,19 @@ impl OwnCpu {
     }
 }
 
-/// The CPU time in clock ticks of processes and of their children that were waited for.
-fn ticks_of(processes: &[u32]) -> u64 {
-    processes
-        .iter()
-        .filter_map(|pid| procfs::stat(*pid))
-        .map(|stat| stat.own_ticks.saturating_add(stat.children_ticks))
-        .fold(0, u64::saturating_add)
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::procfs;
+    use crate::sense::trees::ticks_of;
     use std::process::Command;
 
     #[test]
     fn the_time_of_grandchildren_counts() {
         let mut own = OwnCpu::default();
-        assert_eq!(own.millis(&[], Duration::from_secs(1)), 0);
-        own.millis(&[std::process::id()], Duration::from_secs(1));
+        assert_eq!(own.millis((0, 0), Duration::from_secs(1)), 0);
+        own.millis((1, 0), Duration::from_secs(1));
         let script = "(while :; do :; done) & sleep 60";
         let mut child = Command::new("sh").args(["-c", script]).spawn().unwrap();
         let begin = crate::clock::now();
@@ -63,7 +52,7 @@ mod tests {
         while used == 0 && begin.elapsed() < Duration::from_secs(10) {
             std::thread::sleep(Duration::from_millis(50));
             let below: Vec<u32> = procfs::Tree::of(child.id()).collect();
-            used = own.millis(&below, Duration::from_millis(50));
+            used = own.millis((1, ticks_of(&below)), Duration::from_millis(50));
         }
         for pid in procfs::Tree::of(child.id()) {
             let pid = rustix::process::Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();

@@ -15,6 +15,7 @@ use super::members::Members;
 use super::memory;
 use super::position::InputFile;
 use super::transfers::Transfers;
+use super::trees::{Processes, ticks_of};
 use crate::clock;
 use crate::runner::Key;
 use crate::task_pids::TaskPids;
@@ -112,7 +113,7 @@ impl Tasks {
     /// the share of their time lost to contention, in units of 1/255, or `None` if they had almost no CPU demand.
     pub(super) fn measure(
         &mut self,
-        tasks: &[(Key, Vec<u32>)],
+        tasks: &[(Key, Processes)],
         runner: u32,
         elapsed: Duration,
         cpus: f64,
@@ -120,7 +121,17 @@ impl Tasks {
         let mut before = std::mem::take(&mut self.meters);
         let (mut lost, mut active) = (Duration::ZERO, Duration::ZERO);
         let mut threads_left = MAX_THREADS;
-        for (key, processes) in tasks {
+        for (key, tree) in tasks {
+            let processes = &tree.pids;
+            if tree.is_quiet
+                && let Some(mut meter) = before.remove(key)
+            {
+                meter.samples += 1;
+                meter.total.over += elapsed;
+                meter.throttled.1 = Duration::ZERO;
+                self.meters.insert(*key, meter);
+                continue;
+            }
             let threads = threads_of(processes, threads_left);
             threads_left -= threads.len();
             if threads.is_empty() {
@@ -140,7 +151,7 @@ impl Tasks {
                 // A task may join its group after its start.
                 meter.group = processes.first().and_then(|pid| Group::of(*pid, runner));
             }
-            let span = meter.measure(threads, used_by(processes), elapsed, cpus);
+            let span = meter.measure(threads, nanos_of(tree.ticks), elapsed, cpus);
             let (disk, read) = io_counters(processes).unzip();
             meter.read_bytes = meter.read_bytes.max(read.unwrap_or(0));
             meter.total.disk_bytes = disk.map(|now| now.max(meter.total.disk_bytes.unwrap_or(0)));
@@ -376,9 +387,7 @@ fn parse_times(text: &str) -> Option<Times> {
 
 /// The CPU time of processes and their reaped children, in nanoseconds.
 pub(super) fn used_by(processes: &[u32]) -> u64 {
-    let stats = processes.iter().filter_map(|pid| procfs::stat(*pid));
-    let ticks = stats.map(|stat| stat.own_ticks.saturating_add(stat.children_ticks));
-    nanos_of(ticks.fold(0, u64::saturating_add))
+    nanos_of(ticks_of(processes))
 }
 
 /// The disk traffic of processes and their reaped children, and all that they have read, in bytes. Only root can read
@@ -495,9 +504,7 @@ mod tests {
                 shell.args(["-c", "while :; do :; done"]).spawn().unwrap()
             })
             .collect();
-        let pids = children.iter().map(|child| vec![child.id()]);
-        let tasks: Vec<_> = (0..).map(key).zip(pids).collect();
-        let mut measured = Tasks::default();
+        let (mut measured, mut trees) = (Tasks::default(), super::super::trees::Trees::default());
         let begin = clock::now();
         let mut last = begin;
         let mut lost = 0;
@@ -505,6 +512,8 @@ mod tests {
             std::thread::sleep(Duration::from_millis(200));
             let now = clock::now();
             let elapsed = now - std::mem::replace(&mut last, now);
+            trees.update(children.iter().map(std::process::Child::id));
+            let tasks: Vec<_> = (0..).map(key).zip(trees.0.values().cloned()).collect();
             let share = measured.measure(&tasks, std::process::id(), elapsed, cpus as f64);
             lost = share.unwrap_or(0);
         }
