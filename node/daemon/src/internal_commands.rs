@@ -12,33 +12,6 @@ use starling_cli::CliError;
 use starling_probe::press::{Pressing, press as press_on};
 use starling_probe::{Calibration, Hardware, Kind};
 
-/// The process that holds tasks, so that they outlive the daemon.
-pub(crate) fn runner(args: Vec<OsString>) -> Result<ExitCode, CliError> {
-    let dir = match args.as_slice() {
-        [dir] => dir,
-        // Root starts the runner for a daemon of another user, and the runner switches to that user.
-        [flag, dir] if flag == "--for-owner" => {
-            let exe = std::env::current_exe()?;
-            let error = starling_exec::become_owner(Path::new(dir), &exe, &["runner"]);
-            return Err(CliError::Other(report(&error)));
-        }
-        _ => {
-            return Err(CliError::Other(
-                "runner is an internal command, and takes its directory".into(),
-            ));
-        }
-    };
-    match starling_exec::runner_main(Path::new(dir)) {
-        Ok(()) => Ok(ExitCode::SUCCESS),
-        Err(error) => Err(CliError::Other(report(&error))),
-    }
-}
-
-/// Executes a task's program inside its control groups.
-pub(crate) fn enter(args: Vec<OsString>) -> Result<ExitCode, CliError> {
-    starling_exec::enter_main(args)
-}
-
 /// Reads a pasted file within limits, before the daemon does.
 pub(crate) fn read_file() -> Result<ExitCode, CliError> {
     starling_http::trial_main()?;

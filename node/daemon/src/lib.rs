@@ -8,12 +8,16 @@ pub mod cli;
 pub mod client;
 mod demo;
 mod internal_commands;
+mod runner_program;
 mod service;
+mod task_commands;
 mod up;
 
 pub use cli::main;
 pub use starling_fleet::{disks, fleet, network};
 pub use starling_http as http;
+#[doc(hidden)]
+pub use task_commands::runner_main;
 
 /// The former name of [`network`].
 #[deprecated = "renamed to `network`"]

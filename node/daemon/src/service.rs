@@ -170,7 +170,7 @@ fn prepare() -> Result<(), CliError> {
     let dir = dir.ok_or_else(|| CliError::Usage("STARLING_DATA_DIR is not set".to_owned()))?;
     // On a first start the directory exists only if systemd has created it.
     if fs::metadata(&dir).is_ok_and(|meta| meta.uid() != 0) {
-        let exe = std::env::current_exe()?;
+        let exe = crate::runner_program::beside(std::env::current_exe()?);
         let started =
             starling_exec::start_for_owner(&dir.join("tasks"), &exe, &["runner", "--for-owner"]);
         // The daemon also works without this runner, and then logs that tasks have no limits.

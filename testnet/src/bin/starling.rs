@@ -1,4 +1,4 @@
-//! The `starling` program, so that one `cargo install` gives both programs.
+//! The `starling` program, so that one `cargo install` gives all programs.
 
 fn main() -> std::process::ExitCode {
     starling::main()

@@ -85,10 +85,6 @@ enum Command {
     #[command(hide = true)]
     ComposeShare(compose_share::ShareArgs),
     #[command(hide = true, disable_help_flag = true)]
-    Runner(HiddenArgs),
-    #[command(hide = true, disable_help_flag = true)]
-    Enter(HiddenArgs),
-    #[command(hide = true, disable_help_flag = true)]
     Digest(HiddenArgs),
     #[command(hide = true, disable_help_flag = true)]
     DemoServer,
@@ -107,6 +103,9 @@ struct HiddenArgs {
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
+    if let Some(code) = crate::task_commands::run() {
+        return code;
+    }
     let args = match config_file::with_file(std::env::args_os().collect()) {
         Ok(args) => args,
         Err(error) => return error.report(),
@@ -200,8 +199,6 @@ fn dispatch(command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Man { dir } => man(&dir),
         Command::Demo(DemoCommand { args, load }) => crate::demo::demo(args, load),
-        Command::Runner(hidden) => crate::internal_commands::runner(hidden.args),
-        Command::Enter(hidden) => crate::internal_commands::enter(hidden.args),
         Command::Digest(hidden) => crate::internal_commands::digest(hidden.args),
         Command::DemoServer => crate::internal_commands::demo_server(),
         Command::Press(hidden) => crate::internal_commands::press(&hidden.args),

@@ -123,14 +123,12 @@ fn command_lines_of_the_table() {
         "starling why 7k2m.0",
         "starling demo --nodes 5 --exit --dir /tmp --tasks 100",
         "starling completions bash",
-        "starling runner /a/b",
-        "starling enter --x -- -y --help",
         "starling digest LIST RESULTS",
     ] {
         parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
     }
-    match parse("starling enter --x -- -y --help").unwrap() {
-        Command::Enter(hidden) => assert_eq!(hidden.args, ["--x", "--", "-y", "--help"]),
+    match parse("starling digest --x -- -y --help").unwrap() {
+        Command::Digest(hidden) => assert_eq!(hidden.args, ["--x", "--", "-y", "--help"]),
         other => panic!("{other:?}"),
     }
 }

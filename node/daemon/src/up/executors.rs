@@ -52,7 +52,7 @@ fn processes(data_dir: &Path) -> ExecConfig {
     let exe = std::fs::read_link(&exe)
         .ok()
         .filter(|path| path.exists())
-        .unwrap_or(exe);
+        .map_or(exe, crate::runner_program::beside);
     let dir = data_dir.join("tasks");
     let mut config = ExecConfig::new(&dir, exe);
     config.runner_args = vec!["runner".into(), dir.into()];
