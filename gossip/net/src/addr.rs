@@ -168,6 +168,12 @@ pub(crate) fn socket(addr: &Multiaddr) -> Option<SocketAddr> {
     }
 }
 
+/// The socket address of a multiaddress that has only an IP address and a TCP port.
+pub fn tcp_socket(text: &str) -> Option<SocketAddr> {
+    let addr: Multiaddr = text.parse().ok()?;
+    socket(&addr).filter(|_| is_tcp(&addr) && addr.iter().count() == 2)
+}
+
 /// Whether the address uses TCP.
 pub(crate) fn is_tcp(addr: &Multiaddr) -> bool {
     addr.iter().any(|part| matches!(part, Protocol::Tcp(_)))

@@ -11,6 +11,7 @@ use libp2p::swarm::{self, NetworkBehaviour, Swarm};
 use libp2p::{dcutr, identify, mdns, ping, relay};
 
 use crate::admission::Gate;
+use crate::divert::Diversion;
 use crate::router::Router;
 use crate::{NetConfig, NetError, Pings, streams, upgrade};
 
@@ -59,6 +60,7 @@ pub(crate) fn swarm(
     pings: Pings,
     router: &Arc<Router>,
     gate: &Arc<Gate>,
+    diversion: Diversion,
 ) -> Result<Swarm<Behaviour>, NetError> {
     let me = key.public().to_peer_id();
     let limits = ConnectionLimits::default()
@@ -101,7 +103,7 @@ pub(crate) fn swarm(
     let swarm = swarm::Config::with_tokio_executor()
         .with_idle_connection_timeout(IDLE_TIMEOUT)
         .with_max_negotiating_inbound_streams(MAX_NEGOTIATING);
-    let transport = upgrade::transport(key, gate, circuits)?;
+    let transport = upgrade::transport(key, gate, circuits, diversion)?;
     let mut swarm = Swarm::new(transport, behaviour, me, swarm);
     // Clients reject a reservation from a relay that has no external address.
     swarm.add_external_address(crate::relay::placeholder());

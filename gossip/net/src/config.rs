@@ -104,6 +104,9 @@ pub struct PeerStatus {
     pub rtt: Option<Duration>,
     /// The error at each address, if a dial has failed since the last link.
     pub error: Option<String>,
+    /// The TCP addresses at which the peer may listen, that of the link first.
+    #[doc(hidden)]
+    pub sockets: Vec<std::net::SocketAddr>,
 }
 
 /// Maximum number of `Refused` events per second, so that a port scanner cannot crowd out other events.

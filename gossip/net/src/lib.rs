@@ -38,6 +38,7 @@ mod call;
 mod config;
 mod dial_back;
 mod dialing;
+mod divert;
 mod driver;
 mod error;
 mod frames;
@@ -58,6 +59,8 @@ mod streams;
 mod table;
 mod upgrade;
 
+#[doc(hidden)]
+pub use addr::tcp_socket;
 pub use addr::{check_addr, is_relay_addr};
 pub use admission::{AdmissionPolicy, Channel, Rejection, Standing};
 pub use call::{CallBytes, CallReply, CallStream, IncomingCall, MAX_CHUNK, MAX_REQUEST};
@@ -65,6 +68,8 @@ pub use call::{CallBytes, CallReply, CallStream, IncomingCall, MAX_CHUNK, MAX_RE
 pub use call::{CallIo, call_over};
 pub use config::{NetConfig, NetEvent, PeerStatus, Route};
 pub use dial_back::is_observed_addr;
+#[doc(hidden)]
+pub use divert::LINK_PROTOCOL;
 pub use error::NetError;
 pub use host::{HostPort, HostPortError};
 pub use link::MAX_FRAME;

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use crate::addr::Published;
 use crate::admission::{AdmissionPolicy, Gate};
 use crate::call::{CALL_TIMEOUT, CallStream, IncomingCall, MAX_REQUEST};
+use crate::divert::Diversion;
 use crate::driver::{Command, Driver, Setup};
 use crate::router::Router;
 use crate::stats::Counters;
@@ -43,6 +44,7 @@ pub struct Net {
     router: Arc<Router>,
     stats: Arc<Counters>,
     published: Arc<Published>,
+    diversion: Diversion,
 }
 
 /// Starts the network of a node on the current tokio runtime. The caller must read events and calls, or links stop
@@ -94,7 +96,8 @@ async fn start_behind(
         .ok_or_else(|| NetError::Key("the key is not an Ed25519 key".into()))?;
     let stats = Arc::new(Counters::default());
     let router = Router::new(stats.clone());
-    let mut swarm = behaviour::swarm(&key, &config, pings, &router, &gate)?;
+    let diversion = Diversion::default();
+    let mut swarm = behaviour::swarm(&key, &config, pings, &router, &gate, diversion.clone())?;
     let mut listeners = HashSet::new();
     // The node's own addresses may overlap, so all probes come first.
     for text in &config.listen {
@@ -122,6 +125,7 @@ async fn start_behind(
         router,
         stats,
         published: Arc::default(),
+        diversion,
     };
     let driver = Driver::new(Setup {
         me,
@@ -212,6 +216,13 @@ impl Net {
         };
         let stream = timeout(CALL_TIMEOUT, open).await.map_err(|_| deadline)??;
         CallStream::begin(Box::new(stream), to, &request, self.stats.clone()).await
+    }
+
+    /// Passes the incoming connections with [`crate::LINK_PROTOCOL`] to a function, which must not block. Only the first
+    /// call has an effect.
+    #[doc(hidden)]
+    pub fn divert_links(&self, divert: impl Fn(std::net::TcpStream) + Send + Sync + 'static) {
+        self.diversion.get_or_init(|| Box::new(divert));
     }
 
     /// The counters since the start.

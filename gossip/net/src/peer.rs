@@ -2,6 +2,7 @@
 //! [`Driver::settle`] runs after every change to a peer, and resolves all requests whose result is then known.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -58,6 +59,23 @@ impl Peer {
     /// The link that frames and calls use.
     pub(crate) fn active(&self) -> Option<&Handle> {
         self.links.get(&self.table.active()?)
+    }
+
+    fn sockets(&self) -> Vec<SocketAddr> {
+        // A peer dials from its listening port if it can.
+        let link = self.active().map(|it| it.addr.clone());
+        let known = self.addrs.iter().chain(self.resolved.values().flatten());
+        let mut sockets = Vec::new();
+        for socket in link
+            .into_iter()
+            .chain(known.map(ToString::to_string))
+            .filter_map(|it| crate::addr::tcp_socket(&it))
+        {
+            if !sockets.contains(&socket) {
+                sockets.push(socket);
+            }
+        }
+        sockets
     }
 }
 
@@ -185,6 +203,7 @@ impl Driver {
             route: peer.active().map(|link| link.route),
             rtt: peer.active().and_then(|link| link.rtt),
             error: peer.error.clone(),
+            sockets: peer.sockets(),
         };
         self.peers.iter().map(status).collect()
     }

@@ -285,6 +285,7 @@ mod tests {
             Pings::Enabled,
             &router,
             &Arc::new(Gate::Secret(config.secret.clone())),
+            Arc::default(),
         )
         .unwrap();
         let relay = Protocol::P2p(addr::peer_of(&net.node()).unwrap());

@@ -27,6 +27,7 @@ use libp2p::{PeerId, Transport, noise, relay, tcp, yamux};
 use starling_types::NodeId;
 
 use crate::admission::{Gate, Rejection};
+use crate::divert::{self, Diversion};
 use crate::guard::GuardedMuxer;
 use crate::{ClusterSecret, NetError, addr};
 
@@ -314,10 +315,17 @@ pub(crate) fn transport(
     key: &Keypair,
     gate: &Arc<Gate>,
     circuits: relay::client::Transport,
+    diversion: Diversion,
 ) -> Result<Boxed<(PeerId, StreamMuxerBox)>, NetError> {
     let noise = ClusterNoise::new(key, gate.clone())?;
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
-    let tcp = tcp.map(|socket, _| limit_unsent(socket));
+    let tcp = tcp.and_then(move |socket, endpoint| async move {
+        match endpoint.is_listener() {
+            true => divert::sort(socket, diversion).await.map(limit_unsent),
+            false => Ok(limit_unsent(socket)),
+        }
+    });
+    let tcp = tcp.map_err(|either| either.into_inner());
     let tcp =
         TransportTimeout::with_outgoing_timeout(tcp, CONNECT_TIMEOUT).map_err(
             |error| match error {

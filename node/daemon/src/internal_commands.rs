@@ -12,6 +12,20 @@ use starling_cli::CliError;
 use starling_probe::press::{Pressing, press as press_on};
 use starling_probe::{Calibration, Hardware, Kind};
 
+/// The process that forwards connections, so that they outlive the daemon.
+pub(crate) fn proxy(args: &[OsString]) -> Result<ExitCode, CliError> {
+    match args {
+        [flag] if flag == starling_services::supervisor::CHECK => {}
+        [socket] => starling_proxy::main(Path::new(socket))?,
+        _ => {
+            return Err(CliError::Other(
+                "proxy is an internal command, and takes its socket".into(),
+            ));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
 /// Reads a pasted file within limits, before the daemon does.
 pub(crate) fn read_file() -> Result<ExitCode, CliError> {
     starling_http::trial_main()?;

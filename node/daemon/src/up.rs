@@ -11,7 +11,6 @@ mod services;
 mod signals;
 mod uplink;
 
-use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -42,18 +41,18 @@ pub(crate) fn up(args: UpArgs) -> Result<ExitCode, CliError> {
     let result = runtime.block_on(run(args, &dir));
     // A blocked thread, for example on a slow disk, must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_secs(1));
-    let (sockets, fallback) = match result {
+    let fallback = match result {
         Ok(Shutdown::Exit(code)) => return Ok(code),
-        Ok(Shutdown::Reload(sockets)) => (sockets, fallback::save(&dir)),
-        Err(error) => (None, Some(fallback::after_failure(error)?)),
+        Ok(Shutdown::Reload) => fallback::save(&dir),
+        Err(error) => Some(fallback::after_failure(error)?),
     };
-    Err(starling_driver::reload::begin_anew(&exe?, sockets, fallback).into())
+    Err(starling_driver::reload::begin_anew(&exe?, fallback).into())
 }
 
 pub(crate) enum Shutdown {
     Exit(ExitCode),
-    /// Another daemon replaces it in this process, and inherits the service sockets if there are any.
-    Reload(Option<OwnedFd>),
+    /// Another daemon replaces it in this process.
+    Reload,
 }
 
 fn start_log(format: LogFormat) {
@@ -131,7 +130,7 @@ async fn run(mut args: UpArgs, dir: &Path) -> Result<Shutdown, CliError> {
                 error,
                 "failed to join the cluster; continuing as a single node"
             );
-            return Ok(Shutdown::Reload(None));
+            return Ok(Shutdown::Reload);
         }
     }
     joined

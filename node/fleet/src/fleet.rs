@@ -227,7 +227,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Kills a daemon with SIGKILL. Unless `spare_tasks` is set, also kills its runner and tasks, as a power failure
+    /// Kills a daemon with SIGKILL. Unless `spare_tasks` is set, also kills its proxy, runner and tasks, as a power failure
     /// would.
     pub fn kill(&mut self, at: usize, spare_tasks: bool) {
         self.members[at].kill(spare_tasks);
@@ -343,6 +343,36 @@ impl Member {
         })
     }
 
+    /// The PIDs of its proxies. There are several while one drains after an upgrade.
+    #[doc(hidden)]
+    pub fn proxies(&self) -> Vec<u32> {
+        let dir = self
+            .dir
+            .canonicalize()
+            .unwrap_or_else(|_| self.dir.clone())
+            .join("proxy-");
+        let is_proxy = |pid: &u32| {
+            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            let args: Vec<_> = line.split(|byte| *byte == 0).collect();
+            args.get(1) == Some(&b"proxy".as_slice())
+                && args
+                    .get(2)
+                    .is_some_and(|it| it.starts_with(dir.as_os_str().as_encoded_bytes()))
+        };
+        processes().into_keys().filter(is_proxy).collect()
+    }
+
+    /// Kills its proxies with SIGKILL.
+    #[doc(hidden)]
+    pub fn kill_proxies(&self) {
+        let proxies = self.proxies();
+        proxies.iter().for_each(|pid| send(*pid, Signal::KILL));
+        let deadline = Instant::now() + SIGNAL_TIMEOUT;
+        while !proxies.iter().all(|pid| is_paused(*pid)) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     /// The log of its daemon so far.
     pub fn log(&self) -> String {
         fs::read_to_string(self.dir.join("daemon.log")).unwrap_or_default()
@@ -376,6 +406,7 @@ impl Member {
         if spare_tasks {
             return;
         }
+        self.kill_proxies();
         let Some(runner) = self.runner() else { return };
         // Pause the runner, so that it starts no task between the scan and the kill.
         send(runner, Signal::STOP);

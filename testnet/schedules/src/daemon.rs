@@ -125,6 +125,7 @@ impl<P: Protocol> Daemon<P> {
     pub(crate) fn run_for(&mut self, length: Duration, world: &World) {
         let engine = world.engine(self.node.id).unwrap();
         self.node.handle.trust().update_roster(engine);
+        self.node.handle.signals().all();
         let drive = async {
             while let Some(request) = self.requests.recv().await {
                 match request {

@@ -141,9 +141,9 @@ fn due(engine: &Engine) -> BTreeMap<JobId, (String, Box<TargetSource>)> {
 impl Cluster {
     /// Gives the engine the backlogs of its jobs. Never returns.
     pub async fn watch_backlogs(self) {
-        let mut readers = BTreeMap::new();
+        let (mut readers, mut pace) = (BTreeMap::new(), self.local.handle.pace());
         loop {
-            sleep(READ_INTERVAL).await;
+            pace.next(READ_INTERVAL, false).await;
             let Ok(due) = self.local.read(due).await else {
                 continue;
             };

@@ -30,7 +30,7 @@ pub(crate) fn text(
     pressure: &SharedPressure,
     latency: &Latency,
     residents: &[ResidentView],
-    ingress_state: &Ingress,
+    ingress_state: &(Ingress, starling_services::Totals),
     dates: Dates,
 ) -> String {
     let mut page = Page::default();

@@ -158,7 +158,9 @@ impl NodeService {
         let residents = self.residents().await?;
         let (net, felt) = (self.net.stats(), Arc::clone(&self.felt));
         let latency = Arc::clone(&self.handle.events.placements);
-        let (ingress, dates) = (self.ingress.clone(), self.clock.dates());
+        let totals = self.services.totals().await;
+        let connections = metrics::service_connections(&totals, self.services.proxy().failures());
+        let (ingress, dates) = ((self.ingress.clone(), totals), self.clock.dates());
         let text = move |engine: &Engine| {
             metrics::text(
                 engine,
@@ -170,7 +172,7 @@ impl NodeService {
                 dates,
             )
         };
-        Ok(self.read(text).await? + &metrics::service_connections(&self.services))
+        Ok(self.read(text).await? + &connections)
     }
 }
 

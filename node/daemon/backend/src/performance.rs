@@ -34,7 +34,7 @@ pub(crate) struct PerformanceReport {
 
 impl NodeService {
     pub(crate) async fn performance(&self, id: JobId) -> Result<PerformanceReport, ApiError> {
-        let (dates, requests) = (self.clock.dates(), self.services.recent_requests(id));
+        let (dates, requests) = (self.clock.dates(), self.services.recent_requests(id).await);
         let executors = self.sessions.executors.clone();
         self.read(move |engine| PerformanceReport {
             owned: engine.job(id).map(|job| {

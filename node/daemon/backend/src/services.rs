@@ -27,8 +27,9 @@ impl Cluster {
         };
         let names = self.local.read(name).await?;
         let mut services: BTreeMap<(String, String), ServiceView> = BTreeMap::new();
+        let open = directory.totals().await.tasks;
         let ready = ready.into_iter().map(|located| {
-            let connections = directory.open_to(located.endpoint.key());
+            let connections = open.get(&located.endpoint.key()).copied().unwrap_or(0);
             let view = EndpointView {
                 task: located.endpoint.task.to_string(),
                 node: names.get(&located.node).cloned().unwrap_or_default(),

@@ -28,6 +28,12 @@ impl NodeService {
         found
             .problems
             .extend(closed.map(|(job, text)| (HealthLevel::Error, Some(job), text)));
+        found.problems.extend(
+            self.services
+                .proxy()
+                .problem()
+                .map(|(level, text)| (level, None, text)),
+        );
         let certificates = self
             .ingress
             .certificate_problems(self.clock.dates().millis(self.clock.now()) / 1_000);

@@ -21,6 +21,7 @@ use starling_exec::{
 use starling_local::clock::Clock;
 use starling_local::handle::{EventLog, Request};
 use starling_local::notes::Notes;
+use starling_local::signals::Signals;
 use starling_local::trust::Published;
 use starling_net::NetEvent;
 use starling_placement::Capability;
@@ -81,8 +82,7 @@ pub struct Parts {
     pub stored: mpsc::UnboundedReceiver<Stored>,
     pub storage: Storage,
     pub events: EventLog,
-    /// Signals changes of this node's tasks.
-    pub task_changes: watch::Sender<()>,
+    pub signals: Signals,
     /// Publishes the engine's roster and date.
     pub trust: Published,
     pub notes: Arc<std::sync::Mutex<Notes>>,
@@ -159,6 +159,7 @@ impl Driver {
                 let now = self.parts.clock.now();
                 self.parts.engine.tick(now, &mut fx);
                 self.parts.trust.update(&self.parts.engine, now);
+                self.parts.signals.on_step(&self.parts.engine, &fx);
                 self.execute(fx);
                 self.write();
                 self.fetches.follow(&self.parts.engine, &self.parts.stage);
@@ -258,9 +259,7 @@ impl Driver {
 
     fn feed(&mut self, input: Input, fx: &mut Effects) {
         let now = self.parts.clock.now();
-        if matches!(&input, Input::Task(event) if !matches!(event, TaskEvent::Progress { .. })) {
-            self.parts.task_changes.send_replace(());
-        }
+        self.parts.signals.on_input(&input);
         self.parts.engine.handle(now, input, fx);
         self.parts.trust.update_roster(&self.parts.engine);
     }
@@ -500,9 +499,7 @@ impl Driver {
 
     fn act(&mut self, effects: Vec<Effect>) {
         let (mut leases, mut reports, mut limits) = (Vec::new(), Vec::new(), None);
-        if effects.iter().any(super::task_changes::changes_tasks) {
-            self.parts.task_changes.send_replace(());
-        }
+        self.parts.signals.on_effects(&effects);
         for effect in effects {
             match effect {
                 Effect::Send { to, bytes, .. } if to == self.me => {

@@ -21,7 +21,6 @@ pub mod reload;
 pub mod scrape;
 pub mod sensors;
 pub mod storage;
-mod task_changes;
 pub mod task_rules;
 
 pub use journal::Journal;

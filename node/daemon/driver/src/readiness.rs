@@ -15,8 +15,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// Interval between updates of the task list, with and without checked tasks.
-const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
+/// Interval between updates of the task list without a change.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum interval between those updates, however many tasks start and end.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Minimum interval between the first checks of a task that clients may be waiting for.
@@ -56,16 +56,12 @@ pub async fn check(engine: Handle, executors: Executors, events: mpsc::Sender<Ex
     let mut known: BTreeMap<(Key, bool), AbortHandle> = BTreeMap::new();
     let mut healthy: BTreeMap<Key, Arc<AtomicBool>> = BTreeMap::new();
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT));
-    let mut changes = engine.task_changes();
+    let mut changes = engine.job_changes();
     // Tasks that have outlived the previous daemon are unready until their first check.
     changes.mark_changed();
     while !events.is_closed() {
-        let interval = match known.is_empty() {
-            true => POLL_INTERVAL.1,
-            false => POLL_INTERVAL.0,
-        };
         sleep(MIN_POLL_INTERVAL).await;
-        let _ = timeout(interval, changes.changed()).await;
+        let _ = timeout(POLL_INTERVAL, changes.changed()).await;
         while checks.try_join_next().is_some() {}
         let Ok(due) = engine.read(due).await else {
             continue;

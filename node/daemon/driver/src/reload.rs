@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -46,9 +45,8 @@ fn command(exe: &Path, fallback: Option<Fallback>) -> std::process::Command {
 
 /// Executes the binary now at `exe`.
 /// Returns only on failure; the service manager then restarts the daemon.
-pub fn begin_anew(exe: &Path, sockets: Option<OwnedFd>, fallback: Option<Fallback>) -> io::Error {
-    let input = sockets.map_or_else(Stdio::inherit, Stdio::from);
-    let error = command(exe, fallback).args(arguments()).stdin(input).exec();
+pub fn begin_anew(exe: &Path, fallback: Option<Fallback>) -> io::Error {
+    let error = command(exe, fallback).args(arguments()).exec();
     io::Error::other(format!("{}: {error}", exe.display()))
 }
 

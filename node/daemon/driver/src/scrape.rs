@@ -47,11 +47,13 @@ pub async fn scrape(engine: Handle, executors: Executors, events: mpsc::Sender<E
     let mut reported: BTreeMap<Key, u64> = BTreeMap::new();
     let (mut interval, mut waited) = (SCRAPE_INTERVAL, Duration::ZERO);
     let executors = &executors;
+    let (mut pace, mut has_work) = (engine.pace(), false);
     loop {
-        tokio::time::sleep(interval).await;
+        pace.next(interval, has_work).await;
         let Ok(mut due) = engine.read(due).await else {
             continue;
         };
+        has_work = !due.is_empty();
         first.retain(|key, _| due.iter().any(|(known, _)| known == key));
         reported.retain(|key, _| first.contains_key(key));
         waited += interval;

@@ -14,8 +14,6 @@ use crate::Ingress;
 use crate::local::LocalNode;
 use crate::manager::ingress_nodes;
 
-/// Maximum length of a challenge token that is looked up on other nodes.
-const MAX_TOKEN: usize = 256;
 /// Maximum wait for a permit to query other nodes.
 const LOOKUP_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -67,7 +65,7 @@ impl Ingress {
             return Some(answer);
         }
         let is_token = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-        if token.is_empty() || token.len() > MAX_TOKEN || !token.chars().all(is_token) {
+        if token.is_empty() || !token.chars().all(is_token) {
             return None;
         }
         // Any client can trigger this lookup, so limit its concurrency to protect the other nodes.

@@ -7,7 +7,8 @@ use instant_acme::CertificateIdentifier;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::{CertifiedKey, SigningKey};
+use rustls::sign::CertifiedKey;
+use starling_proxy::protocol::Credential;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::parse_x509_certificate;
@@ -23,6 +24,7 @@ pub(crate) struct Certificate {
     /// The key and the chain. Empty for the user's certificates, which are neither stored nor shared.
     pub(crate) pem: String,
     pub(crate) key: Arc<CertifiedKey>,
+    private: PrivateKeyDer<'static>,
 }
 
 /// Omits the private key.
@@ -45,8 +47,6 @@ impl Certificate {
         let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(bytes)
             .collect::<Result<_, _>>()
             .map_err(|error| format!("no certificate could be read: {error}"))?;
-        let key = ring::sign::any_supported_type(&key)
-            .map_err(|error| format!("cannot use the private key: {error}"))?;
         let certificate = Self::new(chain, key)?;
         Ok(Self { pem, ..certificate })
     }
@@ -54,8 +54,10 @@ impl Certificate {
     /// Combines a key and a chain that starts with the leaf certificate. The error is a message for users.
     pub(crate) fn new(
         chain: Vec<CertificateDer<'static>>,
-        key: Arc<dyn SigningKey>,
+        private: PrivateKeyDer<'static>,
     ) -> Result<Self, String> {
+        let key = ring::sign::any_supported_type(&private)
+            .map_err(|error| format!("cannot use the private key: {error}"))?;
         let key = Arc::new(CertifiedKey::new(chain, key));
         let first = key.cert.first().ok_or("no certificate found")?;
         let (_, leaf) = parse_x509_certificate(first)
@@ -69,7 +71,18 @@ impl Certificate {
             id: identifier(&leaf),
             pem: String::new(),
             key: Arc::clone(&key),
+            private,
         })
+    }
+
+    /// The form in which the proxy gets it, for these hosts.
+    pub(crate) fn credential(&self, hosts: Vec<String>) -> Credential {
+        Credential {
+            hosts,
+            validity: self.validity,
+            chain: self.key.cert.iter().map(|it| it.to_vec().into()).collect(),
+            key: self.private.secret_der().to_vec().into(),
+        }
     }
 
     /// Whether a time, in seconds since 1970, is within the validity period.

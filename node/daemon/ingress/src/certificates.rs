@@ -7,13 +7,15 @@ mod stored;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::{fs, io};
 
 use rustls::pki_types::UnixTime;
-use rustls::server::{ClientHello, ResolvesServerCert};
-use rustls::sign::CertifiedKey;
 use starling_api::HealthLevel;
+use starling_proxy::preference;
+use starling_proxy::protocol::Credential;
+use starling_services::Supervisor;
+use tokio::sync::watch;
 
 use crate::certificate::Certificate;
 use crate::schedule::expires_soon;
@@ -28,7 +30,7 @@ const MAX_BYTES: u64 = 1 << 20;
 
 /// All certificates of this node. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Certificates(Arc<RwLock<CertificateSet>>);
+pub(crate) struct Certificates(watch::Sender<CertificateSet>);
 
 #[derive(Debug, Default)]
 struct CertificateSet {
@@ -52,15 +54,39 @@ impl CertificateSet {
 }
 
 impl Certificates {
+    /// Gives the proxy the certificates after each change. Never returns.
+    pub(crate) async fn publish(&self, proxy: &Supervisor) {
+        let mut changes = self.0.subscribe();
+        changes.mark_changed();
+        while changes.changed().await.is_ok() {
+            proxy.set_certificates(self.credentials());
+        }
+    }
+
+    fn credentials(&self) -> Vec<Credential> {
+        let known = self.0.borrow();
+        let own = known.own.iter().map(|it| it.credential(it.names.clone()));
+        let provided = known
+            .provided
+            .iter()
+            .map(|it| it.certificate.credential(it.hosts()));
+        let ordered = known
+            .ordered
+            .iter()
+            .map(|(host, it)| it.credential(vec![host.clone()]));
+        own.chain(provided).chain(ordered).collect()
+    }
+
     /// Whether this node can order certificates at present. Other nodes take over its names if it cannot.
     pub(crate) fn can_order(&self) -> bool {
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.borrow();
         known.can_order
     }
 
     pub(crate) fn set_can_order(&self, can_order: bool) {
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        known.can_order = can_order;
+        self.0.send_modify(|known| {
+            known.can_order = can_order;
+        });
     }
 
     /// The certificate to present for a host. `host` must be in lower case.
@@ -69,16 +95,15 @@ impl Certificates {
     }
 
     fn find_at(&self, host: &str, now: u64) -> Option<Arc<Certificate>> {
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.borrow();
         let all = known.own_for(host).chain(known.ordered.get(host));
-        // The same certificate may be there with and without its chain.
-        all.max_by_key(|it| (it.is_valid(now), it.validity.1, it.key.cert.len()))
+        all.max_by_key(|it| preference(it.validity, &it.key, now))
             .cloned()
     }
 
     /// Whether a certificate is the one to present for any of its names.
     pub(crate) fn is_served(&self, certificate: &Arc<Certificate>) -> bool {
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.borrow();
         // The wildcard of a TLS secret applies only to the hosts of its routes.
         let provided = known.provided.iter();
         let provided = provided.filter(|it| Arc::ptr_eq(&it.certificate, certificate));
@@ -104,19 +129,19 @@ impl Certificates {
 
     /// Whether the user has a valid certificate for a host.
     pub(crate) fn has_own(&self, host: &str, now: u64) -> bool {
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.borrow();
         known.own_for(host).any(|own| own.is_valid(now))
     }
 
     /// The certificate that was ordered for a host.
     pub(crate) fn ordered_for(&self, host: &str) -> Option<Arc<Certificate>> {
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.borrow();
         known.ordered.get(host).cloned()
     }
 
     /// The ordered certificates, with their hosts.
     pub(crate) fn ordered(&self) -> Vec<(String, Arc<Certificate>)> {
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.borrow();
         let ordered = known.ordered.iter();
         ordered
             .map(|(host, one)| (host.clone(), Arc::clone(one)))
@@ -125,46 +150,44 @@ impl Certificates {
 
     /// The certificates from the user's directory and from TLS secrets.
     pub(crate) fn own(&self) -> Vec<Arc<Certificate>> {
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.borrow();
         let provided = known.provided.iter().map(|it| &it.certificate);
         known.own.iter().chain(provided).cloned().collect()
     }
 
     fn set_provided(&self, provided: Vec<Provided>) {
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        known.provided = provided;
+        self.0.send_modify(|known| {
+            known.provided = provided;
+        });
     }
 
     pub(crate) fn set_own(&self, own: Vec<Arc<Certificate>>) {
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        known.own = own;
+        self.0.send_modify(|known| {
+            known.own = own;
+        });
     }
 
     pub(crate) fn add_ordered(&self, host: String, certificate: Certificate) {
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        known.failures.remove(&host);
-        if known.ordered.len() < MAX || known.ordered.contains_key(&host) {
-            known.ordered.insert(host, Arc::new(certificate));
-        }
+        self.0.send_modify(|known| {
+            known.failures.remove(&host);
+            if known.ordered.len() < MAX || known.ordered.contains_key(&host) {
+                known.ordered.insert(host, Arc::new(certificate));
+            }
+        });
     }
 
     pub(crate) fn note_failure(&self, host: &str, cause: &str) {
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        if known.failures.len() >= MAX {
-            known.failures.pop_first();
-        }
-        known.failures.insert(host.to_owned(), cause.to_owned());
+        self.0.send_modify(|known| {
+            if known.failures.len() >= MAX {
+                known.failures.pop_first();
+            }
+            known.failures.insert(host.to_owned(), cause.to_owned());
+        });
     }
 
     /// Describes why HTTPS for a host fails, or soon will.
     pub(crate) fn problem(&self, host: &str, now: u64) -> Option<(HealthLevel, String)> {
-        let failure = self
-            .0
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .failures
-            .get(host)
-            .cloned();
+        let failure = self.0.borrow().failures.get(host).cloned();
         let failure = failure.filter(|_| !self.has_own(host, now));
         let (level, state) = match self.find_at(host, now).map(|it| it.validity) {
             Some((_, until)) if until <= now => (HealthLevel::Error, "has expired"),
@@ -179,15 +202,9 @@ impl Certificates {
     }
 
     pub(crate) fn forget_ordered(&self, host: &str) {
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        known.ordered.remove(host);
-    }
-}
-
-impl ResolvesServerCert for Certificates {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let host = hello.server_name()?.to_ascii_lowercase();
-        Some(Arc::clone(&self.find(&host)?.key))
+        self.0.send_modify(|known| {
+            known.ordered.remove(host);
+        });
     }
 }
 

@@ -1,12 +1,10 @@
-//! HTTP ingress. Ingress nodes accept requests from outside the cluster and route them to a ready task, on any node, of
-//! the job that publishes the requested name.
+//! The daemon's part of the HTTP ingress. It binds the ports, and gives the proxy (`starling-proxy`) the routes and the
+//! certificates.
 //!
 //! ```text
-//!   port 80 ──┐                     ┌ path, routing, basic_auth, forward_auth
-//!             ├─ server ── handler ─┤
-//!   port 443 ─┘    │                └ forward ── pool, published ── services: a connection to a task
-//!      certificates ◀── manager ── acme: the certificate authority
-//!                          └────── calls: other ingress nodes
+//!   the proxy ◀─┬ published: the routes
+//!               └ certificates ◀── manager ── acme: the certificate authority
+//!                                     └────── calls: other ingress nodes
 //! ```
 //!
 //! An internal package of the daemon, without a stable API.
@@ -14,43 +12,22 @@
 #![doc(hidden)]
 
 mod acme;
-mod basic_auth;
 mod calls;
 mod certificate;
 mod certificates;
-mod clients;
-mod forward;
-mod forward_auth;
-mod handler;
-mod head;
 mod local;
 mod manager;
-mod path;
-mod pool;
 mod published;
-mod reply;
-mod routing;
 mod schedule;
-mod server;
-mod site;
 mod start;
 mod traefik;
-mod upload;
-mod upstream;
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use hyper::StatusCode;
 use tokio::sync::Semaphore;
 
 use acme::Challenges;
 use certificates::Certificates;
-use clients::ClientLimits;
 pub use local::LocalNode;
 use published::Hosts;
 pub use start::{IngressListeners, OpenError, Settings, seal_stored_keys};
@@ -63,8 +40,6 @@ pub const CERTIFIED: &str = "certified";
 pub const SERVED: &str = "served";
 /// Maximum number of concurrent challenge lookups on other nodes.
 const MAX_CHALLENGE_LOOKUPS: usize = 8;
-/// Number of status classes, 1xx to 5xx.
-const CLASSES: usize = 5;
 
 /// The ingress state of this node. Clones share it. Inactive unless the node has the ingress role.
 #[derive(Clone, Debug, Default)]
@@ -77,9 +52,7 @@ struct Shared {
     certificates: Certificates,
     challenges: Challenges,
     hosts: Hosts,
-    clients: ClientLimits,
     lookup_permits: Semaphore,
-    answers: [AtomicU64; CLASSES],
 }
 
 impl Default for Shared {
@@ -89,9 +62,7 @@ impl Default for Shared {
             certificates: Certificates::default(),
             challenges: Challenges::default(),
             hosts: Hosts::default(),
-            clients: ClientLimits::default(),
             lookup_permits: Semaphore::new(MAX_CHALLENGE_LOOKUPS),
-            answers: Default::default(),
         }
     }
 }
@@ -104,7 +75,8 @@ impl Ingress {
         }))
     }
 
-    fn is_on(&self) -> bool {
+    /// Whether the node has the ingress role.
+    pub fn is_on(&self) -> bool {
         self.0.is_on
     }
 
@@ -122,19 +94,6 @@ impl Ingress {
 
     fn lookup_permits(&self) -> &Semaphore {
         &self.0.lookup_permits
-    }
-
-    /// The number of open client connections. `None` without the ingress role.
-    pub fn connections(&self) -> Option<usize> {
-        self.is_on().then(|| self.0.clients.count())
-    }
-
-    /// The number of responses in each status class.
-    pub fn answers(&self) -> [u64; CLASSES] {
-        self.0
-            .answers
-            .each_ref()
-            .map(|count| count.load(Ordering::Relaxed))
     }
 
     /// The expiry time of each certificate that is served, in seconds since 1970.
@@ -161,10 +120,5 @@ impl Ingress {
             .iter()
             .filter_map(|host| self.certificates().problem(host, now))
             .collect()
-    }
-
-    fn count(&self, status: StatusCode) {
-        let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES);
-        self.0.answers[class - 1].fetch_add(1, Ordering::Relaxed);
     }
 }

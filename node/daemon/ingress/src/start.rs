@@ -2,30 +2,22 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use rustls::ServerConfig;
-use rustls::crypto::ring;
+use starling_proxy::protocol::{IngressPort, Label, Role};
 use starling_secrets::SealingKey;
+use starling_services::{Descriptors, Registered};
 use starling_wire::route::IpRange;
-use tokio::net::{TcpListener, TcpSocket};
-use tokio_rustls::TlsAcceptor;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+use tokio::net::TcpSocket;
 
 use crate::Ingress;
 use crate::acme::Authority;
-use crate::basic_auth::Passwords;
-use crate::certificates::CertificateDir;
-use crate::clients::ClientLimits;
-use crate::handler::Handler;
+use crate::certificates::{CertificateDir, provided};
 use crate::local::LocalNode;
 use crate::manager::CertificateManager;
-use crate::pool::Pool;
-use crate::published::Published;
-use crate::server::Server;
+use crate::published::publish;
 
 /// The subdirectory of the data directory for ordered certificates.
 const CERTIFICATE_DIR: &str = "ingress";
@@ -66,17 +58,13 @@ pub enum OpenError {
     /// The directory for ordered certificates is unusable.
     #[error("{}: {source}", path.display())]
     Directory { path: PathBuf, source: io::Error },
-    /// The TLS configuration was rejected.
-    #[error("cannot configure TLS: {0}")]
-    Tls(#[source] rustls::Error),
 }
 
 /// The bound but not yet serving ingress sockets. Binding early reports configuration errors before the daemon does
 /// anything else.
 pub struct IngressListeners {
-    plain: TcpListener,
-    secure: TcpListener,
-    tls: TlsAcceptor,
+    plain: Registered,
+    secure: Registered,
     https_port: u16,
     trusted_proxies: Vec<IpRange>,
     dir: CertificateDir,
@@ -85,31 +73,42 @@ pub struct IngressListeners {
     pub ingress: Ingress,
 }
 
-/// A socket for IPv6 and IPv4, whatever the system's default is.
-fn dual_stack(addr: SocketAddr) -> io::Result<TcpListener> {
-    let socket = TcpSocket::new_v6()?;
-    rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+fn bind(addr: SocketAddr) -> io::Result<OwnedFd> {
+    let socket = if addr.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
+    if addr.ip() == Ipv6Addr::UNSPECIFIED {
+        // IPv4 too, whatever the system's default is.
+        rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+    }
     socket.set_reuseaddr(true)?;
     socket.bind(addr)?;
-    socket.listen(BACKLOG)
+    Ok(socket.listen(BACKLOG)?.into_std()?.into())
 }
 
-async fn listen(
+fn listen(
+    descriptors: &Descriptors,
     addr: SocketAddr,
-    flag: &'static str,
-) -> Result<(TcpListener, SocketAddr), OpenError> {
-    let listener = match addr.ip() == Ipv6Addr::UNSPECIFIED {
-        true => match dual_stack(addr) {
-            // The system has no IPv6, or another program has the port for IPv6 only.
-            Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, addr.port())).await,
-            listener => listener,
-        },
-        false => TcpListener::bind(addr).await,
-    };
+    is_secure: bool,
+) -> Result<(Registered, SocketAddr), OpenError> {
+    let listener = descriptors.listener(Label::Ingress(is_secure, addr), || match bind(addr) {
+        // The system has no IPv6, or another program has the port for IPv6 only.
+        Err(_) if addr.ip() == Ipv6Addr::UNSPECIFIED => {
+            bind((Ipv4Addr::UNSPECIFIED, addr.port()).into())
+        }
+        listener => listener,
+    });
     let bound = listener.and_then(|listener| {
-        let addr = listener.local_addr()?;
+        let addr = rustix::net::getsockname(&listener)?.try_into()?;
         Ok((listener, addr))
     });
+    let flag = if is_secure {
+        "ingress-https"
+    } else {
+        "ingress-http"
+    };
     bound.map_err(|source| OpenError::Listen { flag, addr, source })
 }
 
@@ -134,23 +133,18 @@ pub fn seal_stored_keys(data: &Path, key: SealingKey) {
 
 impl IngressListeners {
     /// Opens the sockets and loads the certificates.
-    pub async fn open(
+    pub fn open(
         settings: &Settings,
         data: &Path,
         key: SealingKey,
+        descriptors: &Descriptors,
     ) -> Result<Self, OpenError> {
-        let (plain, plain_at) = listen(settings.http, "ingress-http").await?;
-        let (secure, secure_at) = listen(settings.https, "ingress-https").await?;
+        let (plain, plain_at) = listen(descriptors, settings.http, false)?;
+        let (secure, secure_at) = listen(descriptors, settings.https, true)?;
         let ingress = Ingress::new();
         let path = data.join(CERTIFICATE_DIR);
         let dir = CertificateDir::open(path.clone(), key);
         let dir = dir.map_err(|source| OpenError::Directory { path, source })?;
-        let certificates = Arc::new(ingress.certificates().clone());
-        let tls = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(OpenError::Tls)?;
-        let mut tls = tls.with_no_client_auth().with_cert_resolver(certificates);
-        tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let authority = settings.acme.clone().map(|directory| Authority {
             directory,
             contact: settings.acme_contact.clone(),
@@ -162,7 +156,6 @@ impl IngressListeners {
         Ok(Self {
             plain,
             secure,
-            tls: TlsAcceptor::from(Arc::new(tls)),
             https_port: settings.public_port.unwrap_or_else(|| secure_at.port()),
             trusted_proxies: settings.trusted_proxies.clone(),
             dir,
@@ -172,11 +165,23 @@ impl IngressListeners {
         })
     }
 
-    /// Serves clients until the daemon stops.
-    pub fn serve(self, local: LocalNode, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    /// Has the proxy serve the listeners, and keeps its routes and certificates current. Never returns.
+    pub fn serve(self, local: LocalNode) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let ingress = self.ingress;
-            local.services.follow_as_ingress();
+            let (ingress, services) = (&self.ingress, &local.services);
+            services.follow_as_ingress();
+            let finder = (ingress.clone(), local.clone());
+            services.proxy().answer_challenges(move |token| {
+                let (ingress, local) = finder.clone();
+                Box::pin(async move { ingress.challenge(&local, &token).await })
+            });
+            for (listener, is_secure) in [(&self.plain, false), (&self.secure, true)] {
+                listener.serve(Role::Ingress(IngressPort {
+                    is_secure,
+                    https_port: self.https_port,
+                    trusted_proxies: self.trusted_proxies.clone(),
+                }));
+            }
             let manager = CertificateManager::new(
                 ingress.clone(),
                 local.clone(),
@@ -184,35 +189,12 @@ impl IngressListeners {
                 self.own,
                 self.authority,
             );
-            let _keeps = AbortOnDropHandle::new(tokio::spawn(manager.run()));
-            let provided = crate::certificates::provided::follow(
-                ingress.certificates().clone(),
-                local.clone(),
-            );
-            let _follows = AbortOnDropHandle::new(tokio::spawn(provided));
-            let server = Arc::new(Server {
-                clients: ingress.0.clients.clone(),
-                streams: ClientLimits::default(),
-                handler: Handler {
-                    site: Published::new(ingress, local, self.dir),
-                    trusted_proxies: self.trusted_proxies,
-                    https_port: self.https_port,
-                    passwords: Passwords::default(),
-                    pool: Pool::default(),
-                },
-                stop,
-                open: TaskTracker::new(),
-            });
-            let recorder = Arc::clone(&server);
-            let record = async move { recorder.handler.site.record().await };
-            let _records = AbortOnDropHandle::new(tokio::spawn(record));
-            let _expires =
-                AbortOnDropHandle::new(tokio::spawn(server.handler.pool.clone().expire()));
             tokio::join!(
-                Arc::clone(&server).serve(self.plain, None),
-                Arc::clone(&server).serve(self.secure, Some(self.tls)),
+                manager.run(),
+                provided::follow(ingress.certificates().clone(), local.clone()),
+                ingress.certificates().publish(services.proxy()),
+                publish(ingress.hosts(), services, &self.dir),
             );
-            server.end().await;
         })
     }
 }

@@ -149,7 +149,14 @@ mod tests {
     use starling_wire::{JobId, TaskId};
 
     use super::*;
-    use crate::routing::tests::{job, route};
+
+    fn route(text: &str) -> Route {
+        Route::parse(text, PathMatch::Prefix).unwrap()
+    }
+
+    fn job(routes: Vec<Route>) -> [Arc<JobRoutes>; 1] {
+        [Arc::new(JobRoutes::new(JobId(7), routes))]
+    }
 
     #[test]
     fn each_name_gets_a_rule_and_its_reachable_tasks() {

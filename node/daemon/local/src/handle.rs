@@ -20,6 +20,8 @@ use crate::notes::Notes;
 use crate::traces::Tracer;
 use crate::trust::Published;
 
+use crate::signals::{Pace, Signals};
+
 /// Capacity of the driver's request queue.
 pub(crate) const REQUESTS: usize = 1_024;
 /// Number of recent events retained in memory for new followers.
@@ -70,7 +72,9 @@ pub struct Handle {
     /// Whether the daemon restarts after shutting down.
     restarts: Arc<AtomicBool>,
     notes: Arc<Mutex<Notes>>,
-    task_changes: watch::Sender<()>,
+    /// Whether it shuts down without leaving the cluster.
+    keeps_tasks: Arc<AtomicBool>,
+    signals: Signals,
     trust: Published,
 }
 
@@ -82,7 +86,8 @@ impl Handle {
             events,
             restarts: Arc::default(),
             notes: Arc::default(),
-            task_changes: watch::Sender::new(()),
+            keeps_tasks: Arc::default(),
+            signals: Signals::default(),
             trust: Published::default(),
         };
         (handle, receiver)
@@ -152,15 +157,25 @@ impl Handle {
         sent.await.map_err(|_| Unavailable)
     }
 
-    /// Signals that a task on this node was placed, started, became ready or unready, or is ending, or that a service
-    /// fell asleep or woke up. A later [`Handle::read`] sees the change. There may be thousands a second.
-    pub fn task_changes(&self) -> watch::Receiver<()> {
-        self.task_changes.subscribe()
+    /// Signals that a job or a task may have changed: after each event, saved change, report of a task and withdrawal of
+    /// one. A later [`Handle::read`] sees the change. There may be thousands a second.
+    pub fn job_changes(&self) -> watch::Receiver<()> {
+        self.signals.jobs.subscribe()
     }
 
-    /// The driver's side of [`Handle::task_changes`].
-    pub fn task_change_sender(&self) -> watch::Sender<()> {
-        self.task_changes.clone()
+    /// Paces a loop by [`Handle::job_changes`].
+    pub fn pace(&self) -> Pace {
+        Pace::new(self.job_changes())
+    }
+
+    /// Signals that the state of a member or a link may have changed.
+    pub fn member_changes(&self) -> watch::Receiver<()> {
+        self.signals.members.subscribe()
+    }
+
+    /// The driver's side of [`Handle::job_changes`] and [`Handle::member_changes`].
+    pub fn signals(&self) -> Signals {
+        self.signals.clone()
     }
 
     /// The members and their rights. A change is published before the reply to the command that caused it.
@@ -187,6 +202,7 @@ impl Handle {
 
     /// Shuts down the daemon once its state is on disk. Tasks keep running.
     pub async fn end(&self) {
+        self.keeps_tasks.store(true, Ordering::Relaxed);
         // Sending fails only if the driver has already stopped.
         let _ = self.requests.send(Request::End).await;
     }
@@ -195,6 +211,11 @@ impl Handle {
     pub async fn restart(&self) {
         self.restarts.store(true, Ordering::Relaxed);
         self.end().await;
+    }
+
+    /// Whether [`Handle::end`] or [`Handle::restart`] was called.
+    pub fn keeps_tasks(&self) -> bool {
+        self.keeps_tasks.load(Ordering::Relaxed)
     }
 
     /// Whether [`Handle::restart`] was called.

@@ -6,7 +6,6 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 use starling_local::identity::write_secret;
@@ -14,6 +13,7 @@ use starling_peer::secrets::{Entry, SecretId};
 use starling_spec::secrets::MAX_VALUE;
 use starling_types::codec;
 use starling_types::ids::NodeId;
+use tokio::sync::watch;
 
 use crate::seal::{Value, label};
 use crate::{Sealed, SealingKey, SecretError, lock};
@@ -38,7 +38,7 @@ pub(crate) struct Catalog {
     entries: Mutex<BTreeMap<SecretId, Entry>>,
     /// Locked during each change.
     writer: Mutex<()>,
-    changes: AtomicU64,
+    changes: watch::Sender<u64>,
 }
 
 /// Creates a private directory, and returns its files.
@@ -83,7 +83,7 @@ impl Catalog {
             key,
             entries: Mutex::new(entries),
             writer: Mutex::default(),
-            changes: AtomicU64::default(),
+            changes: watch::Sender::default(),
         })
     }
 
@@ -103,7 +103,11 @@ impl Catalog {
 
     /// A number that grows with each change.
     pub(crate) fn changes(&self) -> u64 {
-        self.changes.load(Ordering::Relaxed)
+        *self.changes.borrow()
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
     }
 
     /// Decrypts a value. A damaged one is forgotten, so that another holder replaces it.
@@ -148,7 +152,7 @@ impl Catalog {
         let record = Record { entry, value };
         write_secret(&self.dir.join(file_name(id)), &codec::encode(&record))?;
         lock(&self.entries).insert(id.clone(), record.entry);
-        self.changes.fetch_add(1, Ordering::Relaxed);
+        self.changes.send_modify(|it| *it += 1);
         Ok(())
     }
 
@@ -179,7 +183,7 @@ impl Catalog {
         let path = self.dir.join(file_name(id));
         fs::remove_file(&path).map_err(SecretError::io(path))?;
         lock(&self.entries).remove(id);
-        self.changes.fetch_add(1, Ordering::Relaxed);
+        self.changes.send_modify(|it| *it += 1);
         Ok(())
     }
 

@@ -187,8 +187,10 @@ impl Secrets {
     }
 
     pub(crate) async fn expire_copies(&self) {
+        let mut pace = self.0.node.handle.pace();
         loop {
-            sleep(EXPIRY_INTERVAL).await;
+            pace.next(EXPIRY_INTERVAL, !self.0.copies.jobs().is_empty())
+                .await;
             let (jobs, now) = (self.0.copies.jobs(), Instant::now());
             if jobs.is_empty() {
                 continue;

@@ -1,22 +1,27 @@
 //! Brings each entry of this node to its holders, and deletes those of which this node is no longer a holder.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use starling_api::ApiError;
+use starling_engine::trust::Roster;
 use starling_peer::secrets::{Entry, SecretId};
 use starling_types::codec;
 use starling_types::ids::NodeId;
 use starling_types::sign::Signature;
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::Secrets;
 use crate::call;
 use crate::holders::{holders, may_drop};
 
-/// Interval between checks for a change of the admins or of the entries.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time in which changes of the admins or of the entries are collected.
+const BATCH_DELAY: Duration = Duration::from_millis(500);
+/// Interval between checks without a signal. A member's labels may arrive after it.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay after a repair that a holder did not confirm.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// Interval between repairs without a change, which replace the files that a holder has lost.
@@ -29,11 +34,42 @@ const MAX_OFFER_BYTES: usize = 48 << 10;
 /// The entries that each node has confirmed, by version.
 pub(crate) type Confirmed = BTreeMap<SecretId, BTreeMap<NodeId, Entry>>;
 
+/// Signals the changes of the entries, the roles and the members.
+pub(crate) struct Changes(
+    watch::Receiver<u64>,
+    watch::Receiver<Arc<Roster>>,
+    watch::Receiver<()>,
+);
+
+impl Changes {
+    /// Waits for a change or for `due`, unless that has passed.
+    pub(crate) async fn next(&mut self, due: Instant) {
+        let now = Instant::now();
+        let latest = now + CHECK_INTERVAL;
+        tokio::select! {
+            biased;
+            _ = self.0.changed() => {}
+            _ = self.1.changed() => {}
+            _ = self.2.changed() => {}
+            () = sleep_until(if due > now { due.min(latest) } else { latest }) => return,
+        }
+        sleep(BATCH_DELAY).await;
+    }
+}
+
 impl Secrets {
+    /// The first wait is short.
+    pub(crate) fn changes(&self) -> Changes {
+        let (handle, mut entries) = (&self.0.node.handle, self.0.catalog.subscribe());
+        entries.mark_changed();
+        Changes(entries, handle.roster(), handle.member_changes())
+    }
+
     pub(crate) async fn keep_repaired(&self) {
         let (mut repaired, mut due) = (None, Instant::now());
+        let mut changes = self.changes();
         loop {
-            sleep(POLL_INTERVAL).await;
+            changes.next(due).await;
             if self.0.catalog.is_empty() {
                 continue;
             }

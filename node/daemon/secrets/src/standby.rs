@@ -10,7 +10,7 @@ use starling_engine::{Engine, Job, JobState};
 use starling_peer::secrets::{Entry, SecretId};
 use starling_spec::Restart;
 use starling_types::ids::{JobId, NodeId};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::holders::holders;
 use crate::host::id_of;
@@ -72,9 +72,13 @@ impl Secrets {
     pub(crate) async fn stand_by(&self) {
         // The time of the next attempt for each value, or `None` if it is stored.
         let mut attempts: BTreeMap<JobSecret, Option<Instant>> = BTreeMap::new();
-        let mut removals_due = Instant::now();
+        let (mut removals_due, mut pace) = (Instant::now(), self.0.node.handle.pace());
         loop {
-            sleep(POLL_INTERVAL).await;
+            pace.next(
+                POLL_INTERVAL,
+                !attempts.is_empty() || !self.0.copies.jobs().is_empty(),
+            )
+            .await;
             // An admin obtains nothing in advance, but it keeps the copies that it had as a host or before a promotion.
             let own = self.is_admin().then(|| self.0.copies.jobs());
             if (own.as_ref()).is_some_and(|it| it.is_empty() || Instant::now() < removals_due) {

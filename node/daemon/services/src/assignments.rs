@@ -3,12 +3,12 @@
 //! Clients such as nginx resolve a name once. An assignment is therefore saved, and lasts until the network is removed or
 //! runs out of addresses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use starling_wire::Transport;
+pub(crate) use starling_proxy::Ports;
 use tokio::time::Instant;
 
 use crate::addresses::Range;
@@ -18,8 +18,6 @@ use crate::endpoint::ServiceQuery;
 pub(crate) const MAX_PORTS: usize = 64;
 /// How long a service without tasks still resolves. After that, its address can be reassigned if no other is free.
 const GRACE_PERIOD: Duration = Duration::from_mins(2);
-
-pub(crate) type Ports = BTreeSet<(Transport, u16)>;
 
 /// The purpose of an address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,6 +136,7 @@ mod tests {
     use super::super::addresses::tests::network;
     use super::super::endpoint::Service;
     use super::*;
+    use starling_wire::Transport;
 
     /// Has four addresses for names.
     fn range() -> Range {

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::handover::Listener;
+use crate::descriptors::Registered;
 use crate::namespace::Namespace;
 use crate::networks::ZONE;
 use crate::resolv_conf;
@@ -79,7 +79,7 @@ pub(crate) trait Names: Send + Sync + 'static {
 pub(crate) struct Sockets {
     udp: UdpSocket,
     tcp: TcpListener,
-    _registered: Vec<Listener>,
+    _registered: Vec<Registered>,
 }
 
 impl Sockets {

@@ -4,15 +4,15 @@
 //! to the others ([`members`]), and discards a node's endpoints when the link to it is lost.
 //!
 //! ```text
-//!   engine ── local ─ report ─▶ members (of other nodes) ──▶ Directory ── connect ── TCP, local
-//!                                                            ▲               └── a call's stream ── serve ── TCP, remote
-//!   containers: networks ─┬ segment: dns, proxies ── proxy ──┤
-//!   the machine: machine ─┘                                  │
-//!   processes: variables ───────── processes ── proxy ───────┘
+//!   engine ── local ─ report ─▶ members (of other nodes) ──▶ Directory ──┐
+//!   containers: networks ─┬ segment: dns ─┬ proxies ──▶ descriptors ─────┴─ supervisor ──▶ the proxy process
+//!   the machine: machine ─┘               │
+//!   processes: variables ───── processes ─┘
 //! ```
 //!
-//! The owners of a service with `sleep_after` report its names too, so that a client can wake it ([`wait`]). Connections
-//! and requests are counted in [`meters`], and reach the engine through [`reports`].
+//! The proxy process (`starling-proxy`) forwards the connections. The daemon relays only those with nodes that a proxy
+//! cannot dial ([`calls`]). The owners of a service with `sleep_after` report its names too, so that a client can wake it
+//! ([`wake`]). The proxy's counts reach the engine through [`traffic`].
 //!
 //! An internal package of the daemon, without a stable API.
 
@@ -22,26 +22,18 @@
 
 mod addresses;
 mod assignments;
-mod balance;
+mod calls;
 mod closed_ports;
-mod connection;
-mod datagrams;
+mod descriptors;
 mod directory;
 mod dns;
-mod endpoint;
-mod exchanges;
-mod handover;
-mod limit;
 mod local;
 mod machine;
 mod members;
-mod meters;
 mod namespace;
 mod networks;
 mod processes;
 mod proxies;
-mod proxy;
-mod reports;
 mod resolv_conf;
 mod routes;
 #[cfg(test)]
@@ -49,72 +41,77 @@ mod routes;
 mod schedules;
 mod seen_ports;
 mod segment;
-mod serve;
-mod splice;
+pub mod supervisor;
 pub mod task_port;
-mod tunnel;
-mod wait;
+mod traffic;
+mod wake;
 mod workers;
 
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub use balance::Prefer;
-pub use connection::{Backend, Connection, Reusable, Stream};
-pub use directory::{Directory, LocatedEndpoint};
-pub use endpoint::{Endpoint, Metering, Sleeper};
+pub use descriptors::{Descriptors, Registered};
+pub use directory::{Directory, Faults};
+pub use endpoint::{Endpoint, JobRoutes, Metering, Sleeper};
 use futures::future::OptionFuture;
-pub(crate) use handover::Handover;
 pub use members::Endpoints;
-pub use meters::{Counted, PendingRequest, Purpose, RecentRequests};
 use networks::Networks;
 pub use processes::{ForProcesses, ListenError};
 use proxies::Proxies;
-pub use routes::{JobRoutes, RouteTable};
+pub use routes::RouteTable;
 use starling_exec::Executors;
 use starling_local::handle::Handle;
-use starling_peer::Peers;
-pub use tunnel::{Impairment, Tunnel};
-pub use wait::{Wait, WaitError};
+use starling_net::Net;
+use starling_proxy::endpoint;
+pub use starling_proxy::{Impairment, LocatedEndpoint};
+pub use supervisor::Supervisor;
+pub use traffic::{RecentRequests, Totals};
 
-/// How long sockets of the previous daemon stay open without a user. The container runtime may be slow to respond.
-const INHERIT_TIMEOUT: Duration = Duration::from_secs(30);
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
-/// Starts service discovery. Returns the directory, the proxies for processes, the descriptors that survive a reload,
-/// and the future that keeps them up to date. With `for_machine`, programs that are not tasks can resolve names too.
-/// `task_user` is the default user of processes, unless that is the daemon's.
+/// The configuration of service discovery.
+pub struct Settings<'a> {
+    pub data_dir: &'a Path,
+    /// The seed of the node's key.
+    pub key: [u8; 32],
+    /// Whether programs that are not tasks can resolve names too.
+    pub for_machine: bool,
+    /// The default user of processes, unless that is the daemon's.
+    pub task_user: Option<u32>,
+}
+
+/// Starts service discovery. Returns the directory, the proxies for processes, and the future that keeps them up to date.
 pub fn begin(
-    net: Arc<dyn Peers>,
+    net: Net,
     engine: Handle,
     executors: &Executors,
-    data_dir: &Path,
-    for_machine: bool,
-    task_user: Option<u32>,
+    supervisor: Supervisor,
+    settings: &Settings<'_>,
 ) -> (
     Directory,
     ForProcesses,
-    Handover,
-    impl Future<Output = ()> + Send + 'static,
+    impl Future<Output = ()> + Send + 'static + use<>,
 ) {
-    let (directory, watched) = Directory::new(net, engine, executors.network());
-    let handover = Handover::inherit(std::io::stdin());
-    proxy::resume(&handover, &directory);
-    let proxies = Proxies::new(directory.clone(), handover.clone(), data_dir, task_user);
+    let (directory, watched) = Directory::with_proxy(
+        Arc::new(net.clone()),
+        engine,
+        executors.network(),
+        supervisor.clone(),
+    );
+    let proxies = Proxies::new(directory.clone(), settings.data_dir, settings.task_user);
     let networks = Networks::new(proxies.clone());
     let containers = executors.containers();
     containers.resolve_by(Arc::new(networks.clone()));
     let networks = networks.keep(executors.clone());
     let processes = ForProcesses::new(proxies.clone());
-    let machine = for_machine.then(|| machine::serve(proxies.clone()));
+    let machine = settings.for_machine.then(|| machine::serve(proxies));
     let for_processes = processes.clone().keep();
-    let release = async move {
-        tokio::time::sleep(INHERIT_TIMEOUT).await;
-        proxies.handover().release_inherited();
-    };
+    let supervised = supervisor.run(directory.clone(), net, settings.key);
     let all = async {
         let machine = OptionFuture::from(machine);
-        tokio::join!(watched, networks, for_processes, machine, release);
+        tokio::join!(watched, networks, for_processes, machine, supervised);
     };
-    (directory, processes, handover, all)
+    (directory, processes, all)
 }

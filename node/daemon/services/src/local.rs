@@ -1,8 +1,7 @@
 //! The service tasks on this node: which are ready, and how to connect to them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,19 +9,21 @@ use futures::future::join_all;
 use starling_engine::{Engine, JobState, TaskState};
 use starling_exec::{IsolatedTasks, TaskNetwork, shared_networks};
 use starling_peer::caller::Caller;
-use starling_wire::{Epoch, JobId, JobSpec, TaskId, Transport};
+use starling_proxy::open_datagrams;
+use starling_proxy::protocol::TaskAddress;
+use starling_wire::{JobId, JobSpec, Transport};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::directory::Directory;
-use crate::endpoint::{Endpoint, EndpointSet, Metering, ServiceQuery, Sleeper};
+use crate::endpoint::{Endpoint, EndpointSet, Key, Metering, ServiceQuery, Sleeper};
 use crate::routes::{self, CLOSED_PORT};
 use crate::seen_ports::SeenPorts;
 use crate::task_port::{self, Port};
 
-/// The shortest and the longest interval between checks for ready tasks. A change of a task causes an early check.
-const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(100));
+/// The shortest and the longest interval between checks for ready tasks. A change of a job causes an early check.
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(5));
 /// The shortest and the longest interval between two scans for the ports at which a container listens.
 const SCAN_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// Maximum time for the container runtime to report a container's addresses.
@@ -30,14 +31,13 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The port of a service address that leads to a process's dynamic port.
 const DYNAMIC_SERVICE_PORT: u16 = 80;
 
-type Key = (TaskId, Epoch);
 /// A transport protocol and port number.
 type PortId = (Transport, u16);
 
 /// A snapshot of this node's service tasks.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ready {
-    pub(crate) report: EndpointSet,
+    pub(crate) report: Arc<EndpointSet>,
     /// How to reach each port of each task.
     routes: BTreeMap<Key, BTreeMap<PortId, Port>>,
 }
@@ -46,7 +46,8 @@ pub(crate) struct Ready {
 struct Scan {
     /// When the container was first seen, or became ready. It opens most of its ports soon after.
     since: Instant,
-    due: Instant,
+    /// `None` unless the task is a running container.
+    due: Option<Instant>,
     was_ready: bool,
     found: BTreeSet<PortId>,
 }
@@ -55,7 +56,7 @@ impl Scan {
     const fn new(now: Instant, was_ready: bool) -> Self {
         Self {
             since: now,
-            due: now,
+            due: None,
             was_ready,
             found: BTreeSet::new(),
         }
@@ -68,12 +69,12 @@ impl Scan {
         } else {
             longest
         };
-        self.due = now + ((now - self.since) / 30).clamp(shortest, longest);
+        self.due = Some(now + ((now - self.since) / 30).clamp(shortest, longest));
         self.found = found;
     }
 }
 
-/// The ready tasks of this node. They are polled only while there are subscribers.
+/// The ready tasks of this node. They are read only while there are subscribers.
 #[derive(Clone)]
 pub(crate) struct LocalEndpoints {
     /// `None` while there are no subscribers.
@@ -114,17 +115,20 @@ impl LocalEndpoints {
         self.ready.borrow().clone()
     }
 
-    /// Polls the engine for ready tasks while there are subscribers. Never returns.
+    /// Follows the ready tasks while there are subscribers. Never returns.
     pub(crate) async fn watch(self, directory: Directory) {
         let (engine, mut seen) = (directory.engine(), SeenPorts::default());
-        let (mut ports, mut changes) = (BTreeMap::new(), engine.task_changes());
+        let (mut ports, mut changes) = (BTreeMap::new(), engine.job_changes());
+        let mut rosters = engine.roster();
         loop {
             if self.ready.receiver_count() == 0 {
                 self.ready.send_replace(None);
+                directory.set_endpoints_of(directory.me(), None);
                 ports.clear();
                 self.asked.notified().await;
                 continue;
             }
+            let mut others = None;
             let read = |engine: &Engine| (read_tasks(engine), read_owned(engine));
             if let Ok((running, mut owned)) = engine.read(read).await {
                 let containers = owned
@@ -135,12 +139,14 @@ impl LocalEndpoints {
                 let mut tasks = Vec::new();
                 if !jobs.is_empty() {
                     directory.follow();
+                    others = Some(directory.changes());
                     tasks = directory.endpoints(|task| jobs.contains(&task.task.job));
                 }
                 seen.complete(&mut owned.sleepers, &tasks);
                 let ready = self.complete(running, owned, &mut ports).await;
                 self.forget_addresses(&ready);
                 directory.confirm(directory.me(), &ready.report);
+                directory.set_endpoints_of(directory.me(), Some(Arc::clone(&ready.report)));
                 self.ready.send_if_modified(|known| {
                     let is_new = known.as_deref() != Some(&ready);
                     if is_new {
@@ -150,7 +156,17 @@ impl LocalEndpoints {
                 });
             }
             let (shortest, longest) = POLL_INTERVAL;
-            let _ = tokio::join!(timeout(longest, changes.changed()), sleep(shortest));
+            let scans = ports.values().filter_map(|scan: &Scan| scan.due);
+            let due = scans.fold(Instant::now() + longest, Instant::min);
+            let changed = async {
+                tokio::select! {
+                    _ = changes.changed() => {}
+                    _ = rosters.changed() => {}
+                    Some(()) = async { others.as_mut()?.next().await } => {}
+                    () = sleep_until(due) => {}
+                }
+            };
+            tokio::join!(changed, sleep(shortest));
         }
     }
 
@@ -186,7 +202,7 @@ impl LocalEndpoints {
             }
             scan.was_ready = is_ready;
             if let Some(proxied) = proxied_ports.filter(|_| runs) {
-                if scan.due <= now {
+                if scan.due.is_none_or(|due| due <= now) {
                     scan.record(now, self.ports_of(key).await);
                 }
                 for port_id in &scan.found {
@@ -195,6 +211,8 @@ impl LocalEndpoints {
                     let channel = || Port::inside(port_id.1, proxy_protocol);
                     port_routes.entry(*port_id).or_insert_with(channel);
                 }
+            } else {
+                scan.due = None;
             }
             port_routes.retain(|port_id, _| is_ready || (runs && scan.found.contains(port_id)));
             endpoint.set_ports(port_routes.keys().copied());
@@ -214,7 +232,10 @@ impl LocalEndpoints {
         if !is_all {
             tracing::debug!("too many ready tasks on this node; the endpoint report is truncated");
         }
-        Ready { report, routes }
+        Ready {
+            report: Arc::new(report),
+            routes,
+        }
     }
 
     /// The ports of a container that others can reach.
@@ -296,16 +317,7 @@ impl LocalEndpoints {
     pub(crate) async fn exchange(&self, key: Key, port: u16) -> Result<UdpSocket, String> {
         let port_id = (Transport::Udp, port);
         let (_, at) = self.find(key, port_id).await?;
-        let open = async {
-            let any: SocketAddr = match at {
-                SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-                SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
-            };
-            let socket = UdpSocket::bind(any).await?;
-            socket.connect(at).await?;
-            Ok::<_, io::Error>(socket)
-        };
-        let opened = open.await;
+        let opened = open_datagrams(at).await;
         self.note(key, port_id, at, opened.is_ok());
         opened.map_err(|error| format!("{at}: {error}"))
     }
@@ -316,18 +328,28 @@ impl LocalEndpoints {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Finds the address for the proxy, which asks at its first connection and after a failure.
+    pub(crate) async fn resolve(&self, key: Key, port_id: PortId) -> Result<TaskAddress, String> {
+        self.addresses().remove(&(key, port_id));
+        let port = self.port(key, port_id).await?;
+        port.locate(&self.network, key)
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    async fn port(&self, key: Key, port_id: PortId) -> Result<Port, String> {
+        let mut ready = self.listen();
+        let ready = ready.wait_for(Option::is_some).await;
+        let ready = ready.map_err(|_| "the daemon is shutting down".to_owned())?;
+        let routes = ready.as_ref().and_then(|ready| ready.routes.get(&key));
+        let routes = routes.ok_or_else(|| format!("task {} is not ready on its node", key.0))?;
+        let port = routes.get(&port_id).copied();
+        port.ok_or_else(|| format!("task {} has no port {}", key.0, port_id.1))
+    }
+
     /// Resolves a port of a ready task to its address.
     async fn find(&self, key: Key, port_id: PortId) -> Result<(Port, SocketAddr), String> {
-        let channel = {
-            let mut ready = self.listen();
-            let ready = ready.wait_for(Option::is_some).await;
-            let ready = ready.map_err(|_| "the daemon is shutting down".to_owned())?;
-            let routes = ready.as_ref().and_then(|ready| ready.routes.get(&key));
-            let routes =
-                routes.ok_or_else(|| format!("task {} is not ready on its node", key.0))?;
-            let channel = routes.get(&port_id).copied();
-            channel.ok_or_else(|| format!("task {} has no port {}", key.0, port_id.1))?
-        };
+        let channel = self.port(key, port_id).await?;
         let known = self.addresses().get(&(key, port_id)).copied();
         let at = match known.filter(|_| !channel.is_contested(&self.network)) {
             Some(at) => at,
@@ -426,6 +448,7 @@ fn read_owned(engine: &Engine) -> EndpointSet {
         sleepers: sleepers.collect(),
         routes: routes::read(engine),
         jobs: crate::workers::read(engine),
+        has_links: true,
     }
 }
 
@@ -492,10 +515,26 @@ fn declared_ports(spec: &JobSpec) -> impl Iterator<Item = PortId> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use starling_wire::{Container, Readiness};
 
     use super::*;
+
+    /// A task of `shop/db` with that name in the network `shop`.
+    pub(crate) fn endpoint(index: u32) -> Endpoint {
+        let task = starling_wire::TaskId {
+            job: JobId(7),
+            index,
+        };
+        Endpoint {
+            project: "shop".into(),
+            name: "db".into(),
+            ports: vec![5432],
+            udp: vec![53],
+            networks: [("shop".to_owned(), vec!["db".to_owned()])].into(),
+            ..endpoint_of(&JobSpec::default(), (task, 1), 0)
+        }
+    }
 
     #[test]
     fn a_dynamic_port_has_the_same_number_for_all_tasks() {
@@ -505,7 +544,7 @@ mod tests {
                 publish: vec!["a.b".parse().unwrap(), "c.d=9".parse().unwrap()],
                 ..JobSpec::default()
             };
-            let key = super::super::endpoint::tests::endpoint(0).key();
+            let key = endpoint(0).key();
             let names = endpoint_of(&spec, key, 0).publish;
             assert_eq!((names[0].port, names[1].port), (expected, 9));
             assert!(declared_ports(&spec).any(|(_, port)| port == 0));

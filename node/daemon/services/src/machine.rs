@@ -39,7 +39,7 @@ pub(crate) async fn serve(proxies: Proxies) {
 
 async fn answer(proxies: Proxies) -> Result<(), String> {
     let (gateway, prefix) = (SUBNET.address, SUBNET.prefix);
-    let (namespace, interface) = Namespace::beside(gateway, prefix, proxies.handover()).await?;
+    let (namespace, interface) = Namespace::beside(gateway, prefix, proxies.descriptors()).await?;
     let network = SharedNetwork::new("", gateway, prefix);
     proxies.directory().follow();
     let segment = Segment::open(&network, namespace, proxies.clone()).await?;

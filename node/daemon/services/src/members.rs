@@ -2,6 +2,7 @@
 //! the call ends or the member is marked dead.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -11,17 +12,17 @@ use starling_gossip::MemberState;
 use starling_peer::PeerRequest;
 use starling_wire::NodeId;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::directory::Directory;
 use crate::endpoint::EndpointSet;
-use crate::reports::{keep_awake, report_traffic};
+use crate::traffic::report_traffic;
 
 starling_peer::calls! { PeerRequest: pub Endpoints -> starling_api::ItemStream<EndpointSet>; }
 
-/// Interval between checks of the member list.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The shortest and the longest interval between checks of the member list. A change causes an early check.
+const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
 /// Delay before an ended subscription is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The retry delay for a member that runs a version without service discovery.
@@ -37,24 +38,39 @@ pub(crate) async fn follow(directory: Directory, mut enabled: watch::Receiver<bo
     tokio::join!(
         follow_members(&directory),
         follow_roles(&directory),
-        report_traffic(&directory),
-        keep_awake(&directory)
+        report_traffic(&directory)
     );
 }
 
 async fn follow_members(directory: &Directory) {
     let mut subscriptions: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
+    let mut changes = directory.engine().member_changes();
     loop {
-        if let Ok((there, other_sites)) = directory.engine().read(others).await {
-            subscriptions.retain(|node, _| there.contains(node));
-            directory.set_members(&there, other_sites);
+        if let Ok(there) = directory.engine().read(others).await {
+            for (_, subscription) in
+                Vec::from_iter(subscriptions.extract_if(.., |node, _| !there.contains(node)))
+            {
+                // Otherwise it could still record a report.
+                subscription.abort();
+                let _ = subscription.await;
+            }
+            directory.set_members(
+                &there,
+                there
+                    .iter()
+                    .copied()
+                    .filter(|it| !subscriptions.contains_key(it)),
+            );
             for node in there {
                 subscriptions.entry(node).or_insert_with(|| {
                     AbortOnDropHandle::new(tokio::spawn(subscribe(directory.clone(), node)))
                 });
             }
         }
-        sleep(POLL_INTERVAL).await;
+        let _ = tokio::join!(
+            timeout(CHECK_INTERVAL.1, changes.changed()),
+            sleep(CHECK_INTERVAL.0)
+        );
     }
 }
 
@@ -68,17 +84,14 @@ async fn follow_roles(directory: &Directory) {
     }
 }
 
-/// The other live members, and those among them that are at other sites.
-fn others(engine: &Engine) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
+/// The other live members.
+fn others(engine: &Engine) -> BTreeSet<NodeId> {
     let me = engine.gossip().me();
     let members = engine.gossip().members();
     let others = members.filter(|member| {
         member.node != me && matches!(member.state, MemberState::Alive | MemberState::Suspect)
     });
-    let others: BTreeSet<_> = others.map(|member| member.node).collect();
-    let remote = others.iter().filter(|node| engine.gossip().is_remote(node));
-    let remote = remote.copied().collect();
-    (others, remote)
+    others.map(|member| member.node).collect()
 }
 
 /// Subscribes to a member, and retries until aborted.
@@ -121,6 +134,6 @@ async fn listen(directory: &Directory, node: NodeId) -> Option<ApiError> {
                 false => confirmed.filter(node, report),
             }
         });
-        directory.set_endpoints_of(node, counted);
+        directory.set_endpoints_of(node, counted.map(Arc::new));
     }
 }

@@ -1,21 +1,21 @@
 //! A network namespace of the daemon, attached to the bridge of a container network or directly to the host. Its
-//! listeners use no host ports and bypass the host's firewall. It is destroyed when the daemon exits, but survives a
-//! reload.
+//! listeners use no host ports and bypass the host's firewall. It lasts for as long as the daemon or its proxy
+//! holds it.
 
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
-use std::sync::Arc;
 
 use futures::TryStreamExt as _;
 use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkInfo};
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
+use starling_proxy::protocol::Label;
 use starling_wire::Transport;
 
-use crate::handover::{Handover, Label, Listener, Registered};
+use crate::descriptors::{Descriptors, Registered, bind};
 
 /// The name of the interface inside the namespace.
 const INSIDE: &str = "eth0";
@@ -27,7 +27,7 @@ const DEFAULT_MTU: u32 = 1500;
 /// A network namespace. Dropping it removes its interfaces and addresses.
 pub(crate) struct Namespace {
     file: Registered,
-    handover: Handover,
+    descriptors: Descriptors,
     addresses: Handle,
     interface: u32,
 }
@@ -63,50 +63,58 @@ fn error_text(error: rtnetlink::Error) -> String {
 
 impl Namespace {
     /// The namespace on a bridge: that of the previous daemon, or a new one.
-    pub(crate) async fn on(bridge: u32, handover: &Handover) -> Result<Self, String> {
-        let file = match handover.get(Label::Namespace(bridge)) {
+    pub(crate) async fn on(bridge: u32, descriptors: &Descriptors) -> Result<Self, String> {
+        let file = match descriptors.get(Label::Namespace(bridge)) {
             Some(inherited) => inherited,
             None => {
                 detach_stale(bridge).await?;
                 let mtu = mtu_of(bridge).await?;
-                Self::make(mtu, |pair| pair.controller(bridge)).await?.0
+                let (file, _) = Self::make(mtu, |pair| pair.controller(bridge)).await?;
+                descriptors.register(Label::Namespace(bridge), file)
             }
         };
-        Self::enter(file, bridge, handover).await
+        Self::enter(file, descriptors).await
     }
 
     /// A namespace that no client can reach, for a network whose bridge does not exist yet.
-    pub(crate) async fn detached(handover: &Handover) -> Result<Self, String> {
+    pub(crate) async fn detached(descriptors: &Descriptors) -> Result<Self, String> {
         let (file, interface) = Self::make(DEFAULT_MTU, |pair| pair).await?;
         let local = connect().map_err(|error| error.to_string())?;
-        Self::enter(file, index_of(&local, interface).await?, handover).await
+        let label = Label::Namespace(index_of(&local, interface).await?);
+        Self::enter(descriptors.register(label, file), descriptors).await
     }
 
     /// The namespace behind an interface of the machine that has this address, and the index of that interface.
     pub(crate) async fn beside(
         address: Ipv4Addr,
         prefix: u8,
-        handover: &Handover,
+        descriptors: &Descriptors,
     ) -> Result<(Self, u32), String> {
         if let Some(index) = bridge_of(address).await?
-            && let Some(inherited) = handover.get(Label::Namespace(index))
+            && let Some(inherited) = descriptors.get(Label::Namespace(index))
         {
-            return Ok((Self::enter(inherited, index, handover).await?, index));
+            return Ok((Self::enter(inherited, descriptors).await?, index));
         }
         let (file, interface) = Self::make(DEFAULT_MTU, |pair| pair).await?;
         let local = connect().map_err(|error| error.to_string())?;
         let index = index_of(&local, interface).await?;
         let added = local.address().add(index, address.into(), prefix);
         added.execute().await.map_err(error_text)?;
-        Ok((Self::enter(file, index, handover).await?, index))
+        Ok((
+            Self::enter(
+                descriptors.register(Label::Namespace(index), file),
+                descriptors,
+            )
+            .await?,
+            index,
+        ))
     }
 
-    async fn enter(file: Registered, outside: u32, handover: &Handover) -> Result<Self, String> {
+    async fn enter(file: Registered, descriptors: &Descriptors) -> Result<Self, String> {
         let addresses = run_in(&file, connect).map_err(|error| error.to_string())?;
-        handover.register(Label::Namespace(outside), &file);
         Ok(Self {
             interface: index_of(&addresses, INSIDE.to_owned()).await?,
-            handover: handover.clone(),
+            descriptors: descriptors.clone(),
             file,
             addresses,
         })
@@ -116,7 +124,7 @@ impl Namespace {
     async fn make(
         mtu: u32,
         attach: impl FnOnce(LinkMessageBuilder<LinkVeth>) -> LinkMessageBuilder<LinkVeth>,
-    ) -> Result<(Registered, String), String> {
+    ) -> Result<(OwnedFd, String), String> {
         let file = new_space().map_err(|error| {
             format!("cannot create a network namespace; the daemon must run as root ({error})")
         })?;
@@ -133,7 +141,7 @@ impl Namespace {
         let local = connect().map_err(|error| error.to_string())?;
         let added = local.link().add(attach(pair).build()).execute().await;
         added.map_err(|error| format!("cannot add an interface to the network ({error})"))?;
-        Ok((Arc::new(file.into()), name))
+        Ok((file.into(), name))
     }
 
     /// Brings the link up, with a MAC address derived from `address`.
@@ -153,10 +161,11 @@ impl Namespace {
     }
 
     /// Listens on one of the namespace's addresses.
-    pub(crate) fn listen(&self, transport: Transport, at: SocketAddrV4) -> io::Result<Listener> {
+    pub(crate) fn listen(&self, transport: Transport, at: SocketAddrV4) -> io::Result<Registered> {
         let inode = rustix::fs::fstat(&self.file)?.st_ino;
-        let bind = || run_in(&self.file, || Listener::bind(transport, at));
-        self.handover.listener(inode, transport, at, bind)
+        let bind = || run_in(&self.file, || bind(transport, at));
+        self.descriptors
+            .listener(Label::Listener(inode, transport, at), bind)
     }
 }
 
@@ -229,7 +238,10 @@ fn new_space() -> io::Result<File> {
     })
 }
 
-fn run_in<T: Send>(space: &OwnedFd, what: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+fn run_in<T: Send>(
+    space: &Registered,
+    what: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
     on_a_thread(|| {
         move_into_link_name_space(space.as_fd(), Some(LinkNameSpaceType::Network))?;
         what()

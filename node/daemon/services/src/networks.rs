@@ -20,8 +20,8 @@ use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::LocatedEndpoint;
 use crate::assignments::Target;
-use crate::directory::LocatedEndpoint;
 use crate::dns::{self, Lookup, Names};
 use crate::endpoint::{Service, ServiceQuery};
 use crate::namespace::{Namespace, bridge_of, remove_unused_bridge};
@@ -230,10 +230,10 @@ impl Networks {
         network: &SharedNetwork,
         bridge: Result<Option<u32>, String>,
     ) -> Result<Served, String> {
-        let (bridge, handover) = (bridge?, self.proxies.handover());
+        let (bridge, descriptors) = (bridge?, self.proxies.descriptors());
         let namespace = match bridge {
-            Some(bridge) => Namespace::on(bridge, handover).await?,
-            None if network.has_lazy_bridge => Namespace::detached(handover).await?,
+            Some(bridge) => Namespace::on(bridge, descriptors).await?,
+            None if network.has_lazy_bridge => Namespace::detached(descriptors).await?,
             None => return Err(NO_BRIDGE.to_owned()),
         };
         let segment = Segment::open(network, namespace, self.proxies.clone()).await?;
@@ -458,8 +458,8 @@ fn tasks(ready: &[LocatedEndpoint], name: &str) -> Vec<(u16, String)> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::endpoint::tests::endpoint;
     use super::*;
+    use crate::local::tests::endpoint;
 
     #[test]
     fn a_name_selects_a_service_or_one_of_its_tasks() {

@@ -13,13 +13,12 @@ use std::{fs, io};
 
 use starling_engine::Engine;
 use starling_exec::IsolatedTasks;
+use starling_proxy::protocol::Label;
 use starling_wire::{JobSpec, NodeId, Transport};
-use tokio::time::sleep;
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::addresses::number_of;
+use crate::descriptors::{Registered, bind};
 use crate::endpoint::{Service, ServiceQuery};
-use crate::handover::Listener;
 use crate::proxies::{Proxies, Subnet};
 
 /// The prefix of the environment variables with service addresses.
@@ -97,7 +96,7 @@ pub struct ListenError {
 }
 
 /// A running proxy and its address.
-type Open = (SocketAddrV4, AbortOnDropHandle<()>);
+type Open = (SocketAddrV4, Registered);
 
 /// The loopback proxies for process tasks. Clones share their state.
 #[derive(Clone)]
@@ -177,24 +176,29 @@ impl ForProcesses {
         Ok(address)
     }
 
-    fn listen(&self, named: &Named, at: SocketAddrV4) -> io::Result<AbortOnDropHandle<()>> {
+    fn listen(&self, named: &Named, at: SocketAddrV4) -> io::Result<Registered> {
         let transport = Transport::Tcp;
-        let bind = || Listener::bind(transport, at);
-        let listener = self.proxies.handover().listener(0, transport, at, bind)?;
+        let label = Label::Listener(0, transport, at);
+        let listener = self
+            .proxies
+            .descriptors()
+            .listener(label, || bind(transport, at))?;
         let service = Service::Job {
             project: named.project.clone(),
             name: named.name.clone(),
         };
-        let proxy = self
-            .proxies
-            .to(ServiceQuery::from(service), named.port, MACHINE);
-        Ok(AbortOnDropHandle::new(tokio::spawn(proxy.serve(listener)?)))
+        listener.serve(self.proxies.to(
+            ServiceQuery::from(service),
+            (transport, named.port),
+            MACHINE,
+        ));
+        Ok(listener)
     }
 
     /// Starts the proxies for tasks from an earlier daemon, and stops those that no local job names any more.
     pub(crate) async fn keep(self) {
         let isolated = Arc::clone(self.proxies.directory().local().isolated());
-        let mut idle = BTreeSet::new();
+        let (mut idle, mut pace) = (BTreeSet::new(), self.proxies.directory().engine().pace());
         loop {
             let isolated = Arc::clone(&isolated);
             let read = move |engine: &Engine| in_use(engine, &isolated);
@@ -218,7 +222,8 @@ impl ForProcesses {
                 idle = open.keys().cloned().collect();
                 idle.retain(|service| !named.contains_key(service));
             }
-            sleep(POLL_INTERVAL).await;
+            let has_work = !idle.is_empty() || self.blocked_port().is_some();
+            pace.next(POLL_INTERVAL, has_work).await;
         }
     }
 }

@@ -4,23 +4,19 @@
 //! name that they cannot serve correctly has [`CLOSED_PORT`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use starling_engine::{Engine, JobState};
 use starling_exec::shared_networks;
 use starling_wire::route::Route;
 use starling_wire::{JobId, JobSpec, NodeId, Publish};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use crate::connection::Connection;
 use crate::directory::{Changes, Directory};
-use crate::endpoint::{Endpoint, EndpointSet, Service, ServiceQuery};
+use crate::endpoint::{Endpoint, EndpointSet, JobRoutes};
 use crate::local::service_port;
-use crate::wait::Wait;
 
 /// A port that no task has. An older ingress node responds with 502 instead of choosing another job's shorter path.
 pub(crate) const CLOSED_PORT: u16 = 0;
@@ -29,63 +25,18 @@ const UNREACHABLE_TTL: Duration = Duration::from_secs(3_600);
 /// Maximum number of jobs that keep their routes in that way.
 const MAX_UNREACHABLE: usize = 10_000;
 
-/// The published names of a job, from `publish` and `routes`. Their ports are numbered as in its endpoints.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct JobRoutes {
-    pub job: JobId,
-    pub routes: Vec<Route>,
-    /// The project and the container networks in which the name of an authentication server is resolved.
-    project: String,
-    networks: Vec<String>,
-}
-
-impl JobRoutes {
-    /// The routes of a job that is outside any project and network.
-    pub fn new(job: JobId, routes: Vec<Route>) -> Self {
-        Self {
-            job,
-            routes,
-            project: String::new(),
-            networks: Vec::new(),
-        }
+fn routes_of(job: JobId, spec: &JobSpec) -> JobRoutes {
+    let plain = spec.publish.iter().cloned().map(Route::from);
+    let mut routes: Vec<Route> = plain.chain(spec.routes.iter().cloned()).collect();
+    for route in &mut routes {
+        route.name.port = service_port(spec, route.name.port);
     }
-
-    /// The job's project.
-    pub fn project(&self) -> &str {
-        &self.project
-    }
-
-    fn of(job: JobId, spec: &JobSpec) -> Self {
-        let plain = spec.publish.iter().cloned().map(Route::from);
-        let mut routes: Vec<Route> = plain.chain(spec.routes.iter().cloned()).collect();
-        for route in &mut routes {
-            route.name.port = service_port(spec, route.name.port);
-        }
-        let networks = spec.container.iter().map(|it| shared_networks(&it.runtime));
-        Self {
-            job,
-            routes,
-            project: spec.project.clone(),
-            networks: networks.flat_map(BTreeMap::into_keys).collect(),
-        }
-    }
-
-    /// The services that a host name may stand for, in the order in which they are tried.
-    fn services_named(&self, host: &str) -> impl Iterator<Item = Service> {
-        let (name, project) = match host.strip_suffix(".internal") {
-            Some(name) => name.split_once('.').unwrap_or((name, "")),
-            None => (host, &*self.project),
-        };
-        let job = Service::Job {
-            project: project.to_owned(),
-            name: name.to_owned(),
-        };
-        let aliases = self.networks.iter().map(|network| Service::Alias {
-            network: network.clone(),
-            name: host.to_owned(),
-        });
-        std::iter::once(job).chain(aliases)
+    let networks = spec.container.iter().map(|it| shared_networks(&it.runtime));
+    JobRoutes {
+        job,
+        routes,
+        project: spec.project.clone(),
+        networks: networks.flat_map(BTreeMap::into_keys).collect(),
     }
 }
 
@@ -100,7 +51,7 @@ pub(crate) fn read(engine: &Engine) -> Vec<JobRoutes> {
     let hosted = hosted.filter_map(|it| Some((it.job, it.spec?)));
     specs.extend(hosted.filter(|(_, spec)| spec.is_published()));
     let specs = specs.into_iter();
-    specs.map(|(job, spec)| JobRoutes::of(job, spec)).collect()
+    specs.map(|(job, spec)| routes_of(job, spec)).collect()
 }
 
 /// The value of [`Endpoint::publish`]. Older nodes do not normalize paths, so one restricted route closes all of the
@@ -186,64 +137,34 @@ impl Entries {
 /// The routes of all jobs in the cluster.
 pub struct RouteTable {
     directory: Directory,
-    state: Mutex<TableState>,
-}
-
-struct TableState {
     changes: Changes,
     entries: Entries,
-    /// The result of [`RouteTable::jobs`], and the time at which it is rebuilt even without a change.
-    snapshot: Arc<[Arc<JobRoutes>]>,
-    expires_at: Instant,
 }
 
 impl RouteTable {
     pub fn new(directory: Directory) -> Self {
-        let state = Mutex::new(TableState {
+        Self {
             changes: directory.changes(),
             entries: Entries::default(),
-            snapshot: Arc::default(),
-            expires_at: Instant::now(),
-        });
-        Self { directory, state }
+            directory,
+        }
     }
 
     /// The jobs that publish a name. The table learns of a job only in a call to this function.
-    pub fn jobs(&self) -> Arc<[Arc<JobRoutes>]> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Instant::now();
-        if state.changes.take() || now >= state.expires_at {
-            self.directory.read(|all| state.entries.update(now, all));
-            let entries = state.entries.0.values();
-            state.snapshot = entries.map(|entry| Arc::clone(&entry.routes)).collect();
-            state.expires_at = now + UNREACHABLE_TTL / 60;
-        }
-        Arc::clone(&state.snapshot)
+    pub fn jobs(&mut self) -> Vec<Arc<JobRoutes>> {
+        let view = self.directory.view();
+        let reports = Vec::from_iter(view.reports().iter().map(|(node, it)| (*node, &**it)));
+        self.entries.update(Instant::now(), &reports);
+        self.entries
+            .0
+            .values()
+            .map(|entry| Arc::clone(&entry.routes))
+            .collect()
     }
-}
 
-impl Directory {
-    /// Connects to the service that a job's tasks know as `host`, and wakes it if necessary. `None` if no such service
-    /// has a task.
-    pub async fn connect_named(
-        &self,
-        job: &JobRoutes,
-        (host, port): (&str, u16),
-        timeout: Duration,
-    ) -> Option<io::Result<Connection>> {
-        let mut queries = job.services_named(host).map(ServiceQuery::from);
-        let query = queries.find(|query| self.ports(query).is_some())?;
-        let mut wait = Wait::new(self, timeout);
-        loop {
-            let connected = self.connect(&query, port, None).await;
-            if connected.is_ok() {
-                return Some(connected);
-            }
-            let sleepers = self.sleepers(|sleeper| query.wakes(sleeper));
-            if wait.next(&sleepers, true).await.is_err() {
-                return Some(connected);
-            }
-        }
+    /// Waits until the jobs may have changed. Cancel safe.
+    pub async fn changed(&mut self) {
+        let _ = timeout(UNREACHABLE_TTL / 60, self.changes.next()).await;
     }
 }
 
@@ -253,7 +174,7 @@ mod tests {
     use starling_wire::route::PathMatch;
 
     use super::*;
-    use crate::endpoint::tests::endpoint;
+    use crate::local::tests::endpoint;
 
     #[test]
     fn older_nodes_cannot_serve_a_host_with_a_restricted_route() {

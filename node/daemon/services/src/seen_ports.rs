@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use starling_wire::JobId;
 
+use crate::LocatedEndpoint;
 use crate::assignments::{MAX_PORTS, Ports};
-use crate::directory::LocatedEndpoint;
 use crate::endpoint::Sleeper;
 
 /// The ports at which the tasks of this node's sleeping services have listened.
@@ -37,8 +37,8 @@ impl SeenPorts {
 mod tests {
     use starling_wire::NodeId;
 
-    use super::super::endpoint::tests::endpoint;
     use super::*;
+    use crate::local::tests::endpoint;
 
     #[test]
     fn a_sleeping_container_keeps_the_ports_of_its_last_tasks() {

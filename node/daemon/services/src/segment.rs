@@ -11,17 +11,17 @@ use std::time::Duration;
 use starling_exec::SharedNetwork;
 use starling_wire::Transport;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::addresses::Range;
 use crate::assignments::{Assignments, Target};
-use crate::datagrams;
+use crate::descriptors::Registered;
 use crate::dns::Sockets;
 use crate::endpoint::ServiceQuery;
 use crate::namespace::Namespace;
 use crate::proxies::{Proxies, Subnet};
-use crate::wait::Wait;
+use crate::wake::WAKE_INTERVAL;
 
 /// Maximum time that a lookup waits for the ports of a sleeping container. Resolvers give up after 4 or 5 seconds.
 const PORTS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,7 +44,7 @@ struct Shared {
 struct State {
     assignments: Assignments,
     /// The proxy at each port of each address; `None` where binding failed, which is logged once.
-    proxies: BTreeMap<(Ipv4Addr, Transport, u16), Option<AbortOnDropHandle<()>>>,
+    proxies: BTreeMap<(Ipv4Addr, Transport, u16), Option<Registered>>,
 }
 
 impl Segment {
@@ -66,7 +66,10 @@ impl Segment {
         let shared = Arc::new(Shared {
             proxies,
             namespace,
-            subnet: Subnet::of(network),
+            subnet: Subnet {
+                address: network.gateway,
+                prefix: network.prefix,
+            },
             range,
             file,
             state: Mutex::new(State {
@@ -132,7 +135,7 @@ impl Segment {
     /// Wakes a sleeping container whose ports are unknown, for example after its owners have restarted, because no connection could reach its address.
     async fn learn_ports(&self, query: &ServiceQuery, address: Ipv4Addr) {
         let directory = self.shared.proxies.directory();
-        let mut wait = Wait::new(directory, PORTS_TIMEOUT);
+        let (mut changes, mut next_wake) = (directory.changes(), Instant::now());
         loop {
             let sleepers = directory.sleepers(|sleeper| query.wakes(sleeper));
             if sleepers.is_empty() {
@@ -142,9 +145,16 @@ impl Segment {
             self.shared.refresh(&mut state, false).await;
             let has_ports = state.proxies.keys().any(|(at, ..)| *at == address);
             drop(state);
-            if has_ports || wait.next(&sleepers, false).await.is_err() {
+            if has_ports {
                 return;
             }
+            if next_wake <= Instant::now() {
+                next_wake = Instant::now() + WAKE_INTERVAL;
+                sleepers
+                    .iter()
+                    .for_each(|it| directory.request_wake(it.job()));
+            }
+            let _ = timeout_at(next_wake, changes.next()).await;
         }
     }
 
@@ -207,20 +217,13 @@ impl Shared {
         query: &ServiceQuery,
         transport: Transport,
         at: SocketAddrV4,
-    ) -> io::Result<AbortOnDropHandle<()>> {
+    ) -> io::Result<Registered> {
         let listener = self.namespace.listen(transport, at)?;
-        let proxy = self.proxies.to(query.clone(), at.port(), self.subnet);
-        let serving = match transport {
-            Transport::Tcp => tokio::spawn(proxy.serve(listener)?),
-            Transport::Udp => {
-                let socket = listener.udp()?;
-                tokio::spawn(async move {
-                    let _registered = listener;
-                    datagrams::serve(proxy, socket).await;
-                })
-            }
-        };
-        Ok(AbortOnDropHandle::new(serving))
+        listener.serve(
+            self.proxies
+                .to(query.clone(), (transport, at.port()), self.subnet),
+        );
+        Ok(listener)
     }
 
     /// Does not sync: no client on this machine remembers an address across a power cut.

@@ -3,10 +3,10 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use starling_exec::{PROJECT_USERS, TaskNetwork, listeners};
-use starling_peer::caller::{Caller, header};
+use starling_exec::TaskNetwork;
+use starling_peer::caller::Caller;
+use starling_proxy::protocol::{Listener, TaskAddress};
 use starling_wire::{Epoch, JobSpec, TaskId, Transport};
-use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 /// The reason why a port of a task has no address on its node.
@@ -107,35 +107,47 @@ impl Port {
         network: &TaskNetwork,
         key: (TaskId, Epoch),
     ) -> Result<SocketAddr, PortError> {
+        let TaskAddress { at, listener, .. } = self.locate(network, key).await?;
+        match listener.filter(|_| self.is_contested(network)) {
+            Some(listener) if !listener.is_at(at).await => Err(PortError::NotOwned(at)),
+            _ => Ok(at),
+        }
+    }
+
+    /// Like [`Port::address`], but leaves the check of the listener to the caller.
+    pub(crate) async fn locate(
+        self,
+        network: &TaskNetwork,
+        key: (TaskId, Epoch),
+    ) -> Result<TaskAddress, PortError> {
         let isolated = network.containers.isolated();
-        if let Some(port) = self
+        let port = match self
             .forwarded
             .filter(|_| isolated.project_user(key).is_some())
         {
             // Until the container runs, the node's port may belong to another program.
-            return Self::inside(port, false).resolve(network, key).await;
-        }
-        let at = self.resolve(network, key).await?;
-        if self.is_contested(network) {
-            let users = tokio::task::spawn_blocking(move || listeners(at)).await;
-            let is_own = users.is_ok_and(|users| match isolated.process_user(key) {
-                Some(user) => users == [user].into(),
-                None => users.range(PROJECT_USERS).next().is_none(),
-            });
-            if !is_own {
-                return Err(PortError::NotOwned(at));
-            }
-        }
-        Ok(at)
+            Some(port) => Self::inside(port, false),
+            None => self,
+        };
+        let listener = isolated
+            .process_user(key)
+            .map_or(Listener::Unisolated, Listener::Project);
+        Ok(TaskAddress {
+            at: port.resolve(network, key).await?,
+            proxy_protocol: self.proxy_protocol,
+            listener: self.is_on_node().then_some(listener),
+        })
     }
 
-    /// Whether the port's listener must be checked for each connection. A job can name any port of the node, and the
-    /// firewall lets the daemon pass.
-    pub(crate) fn is_contested(self, network: &TaskNetwork) -> bool {
-        let is_on_node = self.forwarded.is_none() && !matches!(self.at, At::Inside(_));
-        is_on_node
+    fn is_on_node(self) -> bool {
+        self.forwarded.is_none()
+            && !matches!(self.at, At::Inside(_))
             && self.transport == Transport::Tcp
-            && network.containers.isolated().has_processes()
+    }
+
+    /// Whether the port's listener must be checked for each connection.
+    pub(crate) fn is_contested(self, network: &TaskNetwork) -> bool {
+        self.is_on_node() && network.containers.isolated().has_processes()
     }
 
     async fn resolve(
@@ -159,13 +171,7 @@ impl Port {
 
     /// Connects to the port at `at`, on behalf of a client or of the daemon itself.
     pub async fn connect(self, at: SocketAddr, caller: Option<Caller>) -> io::Result<TcpStream> {
-        let mut stream = TcpStream::connect(at).await?;
-        // Do not delay small writes.
-        let _ = stream.set_nodelay(true);
-        if self.proxy_protocol {
-            stream.write_all(&header(caller)).await?;
-        }
-        Ok(stream)
+        starling_proxy::connect_task(at, self.proxy_protocol, caller).await
     }
 }
 

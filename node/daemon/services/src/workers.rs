@@ -6,25 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
 use starling_engine::Engine;
 use starling_engine::trust::Roster;
 use starling_wire::route::{ANY_HOST, Route};
 use starling_wire::{JobId, JobSpec, NodeId, TaskId};
 
-use crate::endpoint::{Endpoint, EndpointSet, Service};
+use crate::endpoint::{Endpoint, EndpointSet, JobNodes, JobRoutes, Service};
 use crate::local::{endpoint_of, is_named};
-use crate::routes::JobRoutes;
-
-/// A job's names and nodes, as one of those nodes reports them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct JobNodes {
-    /// The names of its tasks.
-    names: Endpoint,
-    owners: Vec<NodeId>,
-    /// The nodes that run its tasks. Only the acting owner knows them.
-    hosts: BTreeSet<NodeId>,
-}
 
 /// The named jobs that this node owns or runs. Empty in a cluster without workers.
 pub(crate) fn read(engine: &Engine) -> Vec<JobNodes> {
@@ -203,7 +191,7 @@ mod tests {
     use starling_wire::{Ed25519, Signer, Time};
 
     use super::*;
-    use crate::endpoint::tests::endpoint;
+    use crate::local::tests::endpoint;
 
     const OWNER: NodeId = NodeId([2; 32]);
     const HOST: NodeId = NodeId([3; 32]);

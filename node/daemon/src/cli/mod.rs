@@ -85,6 +85,8 @@ enum Command {
     #[command(hide = true)]
     ComposeShare(compose_share::ShareArgs),
     #[command(hide = true, disable_help_flag = true)]
+    Proxy(HiddenArgs),
+    #[command(hide = true, disable_help_flag = true)]
     Digest(HiddenArgs),
     #[command(hide = true, disable_help_flag = true)]
     DemoServer,
@@ -199,6 +201,7 @@ fn dispatch(command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Man { dir } => man(&dir),
         Command::Demo(DemoCommand { args, load }) => crate::demo::demo(args, load),
+        Command::Proxy(hidden) => crate::internal_commands::proxy(&hidden.args),
         Command::Digest(hidden) => crate::internal_commands::digest(hidden.args),
         Command::DemoServer => crate::internal_commands::demo_server(),
         Command::Press(hidden) => crate::internal_commands::press(&hidden.args),

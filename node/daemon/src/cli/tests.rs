@@ -123,6 +123,7 @@ fn command_lines_of_the_table() {
         "starling why 7k2m.0",
         "starling demo --nodes 5 --exit --dir /tmp --tasks 100",
         "starling completions bash",
+        "starling proxy /a/b",
         "starling digest LIST RESULTS",
     ] {
         parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));

@@ -25,6 +25,7 @@ use starling_local::identity::DataDir;
 use starling_net::{ClusterSecret, IncomingCall, Net, NetConfig, NetEvent, Pings};
 use starling_placement::Capability;
 use starling_probe::Board;
+use starling_services::Supervisor;
 use starling_wire::{Ed25519, NodeStatic, Signer as _};
 use tokio::sync::mpsc;
 
@@ -36,6 +37,7 @@ use crate::service::GROUP;
 pub(super) struct Machine {
     pub(super) listeners: Listeners,
     pub(super) doors: Option<IngressListeners>,
+    pub(super) proxy: Supervisor,
     pub(super) network: Network,
     pub(super) me: NodeRef,
     pub(super) executor: Executors,
@@ -80,10 +82,13 @@ impl Machine {
         let mut listeners = Listeners::open(&http).await.map_err(failed)?;
         share_with_group(listeners.socket());
         let key = starling_secrets::SealingKey::from_seed(&admission.key);
-        let doors = match args.ingress.settings() {
+        let (proxy, ingress) = (Supervisor::open(data.path()).await, args.ingress.settings());
+        proxy
+            .descriptors()
+            .release_ingress(ingress.as_ref().map(|it| [it.http, it.https]));
+        let doors = match ingress {
             Some(settings) => Some(
-                IngressListeners::open(&settings, data.path(), key)
-                    .await
+                IngressListeners::open(&settings, data.path(), key, proxy.descriptors())
                     .map_err(|error| CliError::Other(error.to_string()))?,
             ),
             None => {
@@ -144,6 +149,7 @@ impl Machine {
         Ok(Self {
             listeners,
             doors,
+            proxy,
             network,
             me: NodeRef {
                 id,

@@ -64,6 +64,8 @@ pub(super) async fn run(
     store: Store,
     mut saved: Saved,
 ) -> Result<Shutdown, CliError> {
+    // An upgrade replaces the file, after which its path cannot be read.
+    let exe = std::env::current_exe();
     let timeouts = Timeouts::from_env().map_err(failed)?;
     let (engine, first) = restore(args, &mut admission, &mut machine, &store, &mut saved).await?;
     let mut running: BTreeSet<(TaskId, Epoch)> =
@@ -72,6 +74,7 @@ pub(super) async fn run(
     let Machine {
         listeners,
         doors,
+        proxy,
         network: Network { net, events, calls },
         me,
         executor,
@@ -98,13 +101,18 @@ pub(super) async fn run(
     });
     let (journal, stored) = Journal::new(store, memory);
     let (join, joining) = watch::channel(JoinState::default());
-    let (directory, for_processes, handover, watched) = services::begin(
-        Arc::new(net.clone()),
+    let settings = services::Settings {
+        data_dir: data.path(),
+        key: admission.key,
+        for_machine: args.host_names,
+        task_user: rules.task_user(),
+    };
+    let (directory, for_processes, watched) = services::begin(
+        net.clone(),
         handle.clone(),
         &executor,
-        data.path(),
-        args.host_names,
-        rules.task_user(),
+        proxy.clone(),
+        &settings,
     );
     directory.impair_by(Arc::new(faults.clone()));
     let audit = Audit::open(
@@ -215,7 +223,7 @@ pub(super) async fn run(
         stored,
         storage: Storage::watch(executor.dir().to_owned(), timeouts.disk_check),
         events: log,
-        task_changes: handle.task_change_sender(),
+        signals: handle.signals(),
         join,
     });
     let driver = tokio::spawn(driver.run());
@@ -238,10 +246,11 @@ pub(super) async fn run(
         // The driver did not shut down, so stop the runner that this start may have launched.
         executor.shutdown(Duration::from_secs(1)).await;
     }
-    let sockets = match handle.restarts() {
-        true => Some(handover.pack().await),
-        false => None,
+    let is_adopted = match exe {
+        Ok(exe) if handle.restarts() => services::supervisor::can_adopt(&exe).await,
+        _ => handle.keeps_tasks(),
     };
+    proxy.finish(is_adopted).await;
     services.stop().await;
     let _ = tokio::time::timeout(
         Duration::from_secs(1),
@@ -249,13 +258,10 @@ pub(super) async fn run(
     )
     .await;
     let code = outcome?;
-    Ok(match sockets {
-        Some(Ok(sockets)) => Shutdown::Reload(Some(sockets)),
-        Some(Err(error)) => {
-            tracing::warn!(%error, "cannot keep connections to services open across the reload");
-            Shutdown::Reload(None)
-        }
-        None => Shutdown::Exit(code),
+    Ok(if handle.restarts() {
+        Shutdown::Reload
+    } else {
+        Shutdown::Exit(code)
     })
 }
 
@@ -320,7 +326,6 @@ async fn restore(
 struct Services {
     stop: CancellationToken,
     http: JoinHandle<()>,
-    doors: Option<JoinHandle<()>>,
     others: Vec<JoinHandle<()>>,
 }
 
@@ -354,28 +359,16 @@ impl Services {
             tokio::spawn(keep_images(contents.clone())),
             tokio::spawn(serve(local, calls)),
         ];
-        let others = looking.into_iter().chain(others).collect();
-        let visited = cluster.local.for_ingress();
-        let doors = doors.map(|doors| tokio::spawn(doors.serve(visited, stop.clone())));
+        let doors = doors.map(|doors| tokio::spawn(doors.serve(cluster.local.for_ingress())));
+        let others = looking.into_iter().chain(others).chain(doors).collect();
         let http = tokio::spawn(cluster.serve_api(listeners, users, stop.clone()));
-        Self {
-            stop,
-            http,
-            doors,
-            others,
-        }
+        Self { stop, http, others }
     }
 
     /// Gives requests in progress a short time to finish.
     async fn stop(self) {
         self.stop.cancel();
-        let both = async {
-            (
-                self.http.await,
-                futures::future::OptionFuture::from(self.doors).await,
-            )
-        };
-        let _ = tokio::time::timeout(Duration::from_secs(2), both).await;
+        let _ = tokio::time::timeout(Duration::from_secs(2), self.http).await;
         for service in self.others {
             service.abort();
         }

@@ -90,7 +90,7 @@ fn leave_status() -> ExitCode {
 /// Begins to leave. A node without tasks is gone at once, so requests through its ingress or proxies first get time to finish.
 async fn leave(handle: Handle, directory: Directory) {
     let finished = async {
-        while directory.has_connections() {
+        while !directory.totals().await.tasks.is_empty() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };

@@ -129,6 +129,7 @@ async fn a_new_task_does_not_take_the_address_from_running_ones() {
     let usual = address(&world, 0, &name).await;
     world.noted(0).await;
     world.fleet.kill_all(true);
+    world.fleet.members.iter().for_each(|it| it.kill_proxies());
     let other_program = TcpListener::bind(usual).await.unwrap();
     world.boot(0).await;
     shows_conflict(&world, 0, true).await;
@@ -159,6 +160,7 @@ async fn daemons_on_one_machine_keep_separate_addresses() {
     // The process keeps its address, although the usual one is free when its daemon restarts.
     world.noted(1).await;
     world.fleet.kill_all(true);
+    world.fleet.members.iter().for_each(|it| it.kill_proxies());
     let other_program = TcpListener::bind(second).await.unwrap();
     world.boot(1).await;
     shows_conflict(&world, 1, true).await;

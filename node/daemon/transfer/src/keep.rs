@@ -30,6 +30,7 @@ const MAX_EARLIER_FILES: u64 = 1 << 20;
 pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut not_before: BTreeMap<JobId, Instant> = BTreeMap::new();
+        let mut pace = contents.shared.handle.pace();
         loop {
             if let Ok((mut pins, owned)) = contents.shared.handle.read(needed).await {
                 let shared = &contents.shared;
@@ -61,7 +62,7 @@ pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
             let store = contents.store().clone();
             // Fails only when the Tokio runtime shuts down.
             let _ = tokio::task::spawn_blocking(move || store.sweep_whole()).await;
-            tokio::time::sleep(POLL_INTERVAL).await;
+            pace.next(POLL_INTERVAL, !not_before.is_empty()).await;
         }
     })
 }
@@ -110,8 +111,9 @@ fn declared_content(engine: &Engine) -> BTreeMap<Digest, bool> {
 pub fn keep_declared(contents: Contents) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut retries: BTreeMap<Digest, (Instant, Duration)> = BTreeMap::new();
+        let mut pace = contents.shared.handle.pace();
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            pace.next(POLL_INTERVAL, !retries.is_empty()).await;
             let wanted = |it: &Engine| {
                 (!it.gossip().is_metered(&it.gossip().me())).then(|| declared_content(it))
             };
@@ -154,8 +156,9 @@ pub fn keep_images(contents: Contents) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         // The time of each job's next attempt; none after a success.
         let mut attempts: BTreeMap<JobId, Option<Instant>> = BTreeMap::new();
+        let mut pace = contents.shared.handle.pace();
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            pace.next(POLL_INTERVAL, false).await;
             let Ok(jobs) = contents.shared.handle.read(with_recorded_images).await else {
                 continue;
             };

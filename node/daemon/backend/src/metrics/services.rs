@@ -1,17 +1,26 @@
-//! Metrics of the service proxy.
+//! Metrics of the proxy.
 
-use starling_services::Directory;
+use starling_services::Totals;
 
 use super::Page;
 
 /// Renders the connection metrics.
-pub(crate) fn service_connections(directory: &Directory) -> String {
+pub(crate) fn service_connections(totals: &Totals, failures: u64) -> String {
     let mut page = Page::default();
-    let limits = [directory.inbound(), directory.outbound()];
+    let loads = [("inbound", totals.inbound), ("outbound", totals.outbound)];
     let name = "service_connections";
     page.head(name, "gauge", "Open connections to services by name.");
-    for limit in limits {
-        page.line(name, &[("direction", limit.direction())], limit.open());
+    for (direction, load) in loads {
+        page.line(name, &[("direction", direction)], load.open);
+    }
+    let name = "service_connections_queued_total";
+    page.head(
+        name,
+        "counter",
+        "Connections to services that had to wait because too many were open.",
+    );
+    for (direction, load) in loads {
+        page.line(name, &[("direction", direction)], load.queued);
     }
     let name = "service_connections_refused_total";
     page.head(
@@ -19,8 +28,14 @@ pub(crate) fn service_connections(directory: &Directory) -> String {
         "counter",
         "Connections to services that were refused because too many were open.",
     );
-    for limit in limits {
-        page.line(name, &[("direction", limit.direction())], limit.refused());
+    for (direction, load) in loads {
+        page.line(name, &[("direction", direction)], load.refused);
     }
+    page.one(
+        "proxy_failures_total",
+        "counter",
+        "Times that the proxy process died or hung, and was restarted.",
+        failures,
+    );
     page.0
 }

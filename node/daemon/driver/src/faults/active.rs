@@ -14,7 +14,7 @@ use starling_local::handle::EventLog;
 use starling_peer::faults::{Block, FaultEffect, Part};
 use starling_wire::NodeId;
 use tokio::process::{Child, Command};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -46,6 +46,8 @@ struct Shared {
     any: AtomicBool,
     /// Wakes the driver when a fault begins or ends.
     changed: Notify,
+    /// The same for the proxy.
+    changes: watch::Sender<()>,
     /// Whether the daemon is shutting down.
     is_leaving: AtomicBool,
 }
@@ -84,6 +86,16 @@ impl starling_services::Impairment for Faults {
     }
 }
 
+impl starling_services::Faults for Faults {
+    fn silences(&self, peer: NodeId) -> bool {
+        self.silences(peer)
+    }
+
+    fn changes(&self) -> watch::Receiver<()> {
+        self.0.changes.subscribe()
+    }
+}
+
 impl Faults {
     pub fn new(site: Site) -> Self {
         Self(Arc::new(Shared {
@@ -92,6 +104,7 @@ impl Faults {
             scheduled: Mutex::default(),
             any: AtomicBool::new(false),
             changed: Notify::new(),
+            changes: watch::Sender::default(),
             is_leaving: AtomicBool::new(false),
         }))
     }
@@ -224,6 +237,11 @@ impl Faults {
         self.0.changed.notified().await;
     }
 
+    fn signal_change(&self) {
+        self.0.changed.notify_one();
+        self.0.changes.send_replace(());
+    }
+
     /// Applies `select` to the active faults and collects the results.
     fn now<T>(&self, select: impl Fn(&FaultEffect) -> Option<T>) -> Vec<T> {
         let now = Instant::now();
@@ -254,7 +272,7 @@ impl Faults {
             return self.forget(&scheduled);
         }
         self.emit_event(format!("fault started: {}", scheduled.part.text));
-        self.0.changed.notify_one();
+        self.signal_change();
         // A kill has no duration, but the container runtime needs time for it.
         let _ = timeout(KILL_TIMEOUT, self.kill(&scheduled.part.what)).await;
         tokio::select! {
@@ -265,7 +283,7 @@ impl Faults {
             self.restart();
         }
         self.forget(&scheduled);
-        self.0.changed.notify_one();
+        self.signal_change();
         self.emit_event(format!("fault ended: {}", scheduled.part.text));
     }
 
@@ -327,8 +345,9 @@ impl Faults {
             std::process::exit(0);
         }
         let error = match &self.0.exe {
-            Ok(exe) => crate::reload::begin_anew(exe, None, crate::reload::Fallback::inherited())
-                .to_string(),
+            Ok(exe) => {
+                crate::reload::begin_anew(exe, crate::reload::Fallback::inherited()).to_string()
+            }
             Err(error) => error.to_string(),
         };
         tracing::error!(

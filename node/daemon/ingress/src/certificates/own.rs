@@ -9,7 +9,6 @@ use std::{fs, io};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::SigningKey;
 use x509_parser::parse_x509_certificate;
 
 use super::{MAX, files, text};
@@ -56,7 +55,7 @@ pub(crate) struct OwnCertificates {
 }
 
 /// Private keys by their public key, as a DER `SubjectPublicKeyInfo`.
-type Keys = BTreeMap<Vec<u8>, Arc<dyn SigningKey>>;
+type Keys = BTreeMap<Vec<u8>, PrivateKeyDer<'static>>;
 type Chain = Vec<CertificateDer<'static>>;
 
 impl OwnCertificates {
@@ -161,8 +160,8 @@ fn read_file(path: &Path, keys: &mut Keys) -> Result<Chain, Problem> {
         return is_other.then_some(chain).ok_or(Problem::NotPem);
     }
     for key in private {
-        let key = ring::sign::any_supported_type(&key).map_err(|_| Problem::UnsupportedKey)?;
-        let public = key.public_key().ok_or(Problem::UnsupportedKey)?.to_vec();
+        let signer = ring::sign::any_supported_type(&key).map_err(|_| Problem::UnsupportedKey)?;
+        let public = signer.public_key().ok_or(Problem::UnsupportedKey)?.to_vec();
         keys.insert(public, key);
     }
     Ok(chain)
@@ -177,7 +176,10 @@ fn pair(chain: Chain, keys: &Keys) -> Result<Option<Certificate>, Problem> {
     // `openssl req -x509` marks a self-signed server certificate as a CA too.
     let has_names = matches!(parsed.subject_alternative_name(), Ok(Some(_)));
     let is_authority = parsed.is_ca() && !has_names;
-    match keys.get(parsed.public_key().raw).cloned() {
+    match keys
+        .get(parsed.public_key().raw)
+        .map(PrivateKeyDer::clone_key)
+    {
         Some(key) => Certificate::new(chain, key)
             .map(Some)
             .map_err(Problem::Invalid),

@@ -1,20 +1,20 @@
 //! The certificates of TLS secrets. Each is served only for the hosts that its project publishes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_peer::secrets::SecretId;
 use starling_services::RouteTable;
 use starling_wire::route::Route;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Certificates;
 use crate::LocalNode;
 use crate::certificate::Certificate;
 
-/// Interval between checks of the routes.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Minimum interval between requests to the holders.
+const MIN_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between requests to the holders while the routes do not change.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -26,6 +26,21 @@ pub(super) struct Provided {
 }
 
 impl Provided {
+    /// The names and wildcards for which [`Provided::is_for`] holds.
+    pub(super) fn hosts(&self) -> Vec<String> {
+        let is_published = |name: &&String| self.routes.iter().any(|route| route.covers_host(name));
+        let names = self.certificate.names.iter().filter(is_published);
+        let hosts = self
+            .routes
+            .iter()
+            .filter(|it| !it.is_wildcard())
+            .map(|it| &it.name.host);
+        let hosts = hosts.filter(|host| self.certificate.is_for(host));
+        BTreeSet::from_iter(names.chain(hosts).cloned())
+            .into_iter()
+            .collect()
+    }
+
     pub(super) fn is_for(&self, host: &str) -> bool {
         self.certificate.is_for(host) && self.routes.iter().any(|route| route.covers_host(host))
     }
@@ -54,7 +69,10 @@ async fn load(
 
 /// Keeps the certificates of TLS secrets current. Never returns.
 pub(crate) async fn follow(certificates: Certificates, local: LocalNode) {
-    let table = RouteTable::new(local.services.clone());
+    let (mut table, mut roster) = (
+        RouteTable::new(local.services.clone()),
+        local.handle.roster(),
+    );
     let mut all = load(&local, &BTreeMap::new()).await;
     let (mut jobs, mut loaded, mut due) = (Vec::new(), 0, Instant::now());
     loop {
@@ -62,12 +80,12 @@ pub(crate) async fn follow(certificates: Certificates, local: LocalNode) {
             // The next update with the grant loads the secrets again.
             (all, loaded, due) = (BTreeMap::new(), u64::MAX, Instant::now());
             certificates.set_provided(Vec::new());
-            sleep(POLL_INTERVAL).await;
+            let _ = roster.changed().await;
             continue;
         }
         let current = table.jobs();
         for (id, provided) in &mut all {
-            let own = current.iter().filter(|job| job.project() == id.project);
+            let own = current.iter().filter(|job| job.project == id.project);
             let routes: Vec<_> = own.flat_map(|job| &job.routes).cloned().collect();
             if !routes.is_empty() {
                 provided.routes = routes;
@@ -76,12 +94,16 @@ pub(crate) async fn follow(certificates: Certificates, local: LocalNode) {
         certificates.set_provided(all.values().cloned().collect());
         let current: Vec<_> = current.iter().map(|job| job.job).collect();
         if current == jobs && Instant::now() < due {
-            sleep(POLL_INTERVAL).await;
+            tokio::select! {
+                () = table.changed() => {}
+                _ = roster.changed() => {}
+                () = sleep_until(due) => {}
+            }
             continue;
         }
         match local.secrets.update_certificates().await {
             Ok(changes) if changes != loaded => (all, loaded) = (load(&local, &all).await, changes),
-            Ok(_) => sleep(POLL_INTERVAL).await,
+            Ok(_) => sleep(MIN_INTERVAL).await,
             Err(error) => tracing::debug!(%error, "cannot update the TLS secrets"),
         }
         (jobs, due) = (current, Instant::now() + UPDATE_INTERVAL);
@@ -106,5 +128,6 @@ mod tests {
         assert!(all.find("own.b.c").is_some() && all.has_own("own.b.c", 2_000_000_000));
         assert!(all.find("other.b.c").is_none() && !all.has_own("other.b.c", 2_000_000_000));
         assert_eq!(all.expiries().len(), 1);
+        assert_eq!(all.credentials()[0].hosts, ["own.b.c"]);
     }
 }

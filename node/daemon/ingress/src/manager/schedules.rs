@@ -18,7 +18,7 @@ use super::CertificateManager;
 use crate::acme::Authority;
 use crate::certificate::Certificate;
 use crate::certificates::CertificateDir;
-use crate::published::Published;
+use crate::published::publish;
 use crate::{CERTIFIED, Ingress, LABEL, LocalNode};
 
 starling_schedules::tests!(schedule);
@@ -87,7 +87,7 @@ fn start(node: Node, orders: Orders) -> Daemon {
         dir: dir.clone(),
         challenges: ingress.challenges().clone(),
     };
-    let published = Published::new(ingress.clone(), local.clone(), dir.clone());
+    let published = (ingress.clone(), local.services.clone(), dir.clone());
     let mut manager =
         CertificateManager::new(ingress.clone(), local.clone(), dir, None, Some(authority));
     manager.orders.as_mut().unwrap().issue = Box::new(move |host, _| {
@@ -96,7 +96,7 @@ fn start(node: Node, orders: Orders) -> Daemon {
     });
     tokio::spawn(watch);
     tokio::spawn(manager.run());
-    tokio::spawn(async move { published.record().await });
+    tokio::spawn(async move { publish(published.0.hosts(), &published.1, &published.2).await });
     Daemon(ingress, local)
 }
 

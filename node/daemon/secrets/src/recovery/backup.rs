@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Backup, ENTRIES_LABEL, Manifest, Signed, alias, is_trusted};
 use crate::holders::rank;
-use crate::repair::{POLL_INTERVAL, REPAIR_INTERVAL, RETRY_DELAY};
+use crate::repair::{REPAIR_INTERVAL, RETRY_DELAY};
 use crate::seal::label;
 use crate::{Sealed, SecretError, Secrets, call};
 
@@ -85,8 +85,9 @@ impl Secrets {
     /// Announces each change of the catalog, the backup nodes or the roster. Never returns.
     pub(crate) async fn keep_backed_up(&self) {
         let (mut announced, mut due) = (None, Instant::now());
+        let mut changes = self.changes();
         loop {
-            sleep(POLL_INTERVAL).await;
+            changes.next(due).await;
             if self.0.catalog.is_empty() || !self.is_admin() {
                 continue;
             }

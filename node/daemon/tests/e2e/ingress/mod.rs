@@ -4,6 +4,7 @@
 mod authority;
 mod certificates;
 mod client;
+mod proxy;
 pub(crate) mod reboots;
 mod routing;
 mod secrets;

@@ -22,7 +22,7 @@ pub(super) const FLAGS: [&str; 4] = [
 ];
 
 /// Waits until `count` different tasks have responded for a host name.
-async fn all_answer(at: std::net::SocketAddr, host: &str, path: &str, count: usize) {
+pub(super) async fn all_answer(at: std::net::SocketAddr, host: &str, path: &str, count: usize) {
     let mut seen = std::collections::BTreeSet::new();
     until("all tasks answer", SOON, async || {
         let response = ask(at, get(host, path)).await?;

@@ -1,0 +1,238 @@
+//! Accepts and serves HTTP and HTTPS connections from outside the cluster.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::body::Body;
+use hyper::body::Incoming;
+use hyper::header::{CONNECTION, HeaderValue};
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode, Version};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use starling_peer::caller::Caller;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+use crate::http::clients::{ClientLimits, ClientPermit};
+use crate::http::forward::holding;
+use crate::http::handler::Handler;
+use crate::http::head::ClientInfo;
+use crate::http::pool::Owner;
+use crate::http::reply::Reply;
+use crate::http::site::Site;
+use crate::lock;
+use crate::service::accept;
+use crate::threads::{Share, Threads};
+
+/// Timeout for receiving a request's head. Also the idle timeout between requests.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time that an idle connection then gets to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum size of a request's head in bytes.
+const MAX_HEAD: u32 = 64 * 1024;
+/// Maximum number of concurrent requests on an HTTP/2 connection.
+const MAX_STREAMS: u32 = 128;
+/// Interval between HTTP/2 pings, and the time that a client has to respond to one.
+const PING_INTERVAL: Duration = Duration::from_secs(60);
+/// Timeout for the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which a client that accepts no data is disconnected, in milliseconds.
+const SEND_TIMEOUT_MS: u32 = 60_000;
+
+/// Serves the clients of a listener.
+pub(crate) struct Server<S> {
+    pub(crate) handler: Handler<S>,
+    pub(crate) clients: ClientLimits,
+    /// Limits HTTP/2 requests, each of which needs a connection to a task.
+    pub(crate) streams: ClientLimits,
+    pub(crate) threads: Arc<Threads>,
+    /// Another server has the listener. Clients are asked to reconnect, in ways that fail no request.
+    pub(crate) draining: CancellationToken,
+    /// The node stops, so idle connections are closed too.
+    pub(crate) closing: CancellationToken,
+}
+
+/// A connection from outside the cluster. After a protocol upgrade, it outlives the HTTP connection.
+pub(crate) struct ClientConnection {
+    pub(crate) client: ClientInfo,
+    /// Its claim to connections of the pool.
+    pub(crate) owner: Owner,
+    /// The number of requests in progress, and the time at which the last one ended.
+    requests: Mutex<(usize, Instant)>,
+    /// Signals an HTTP/2 request.
+    is_http2: Notify,
+    _held: (ClientPermit, Share),
+}
+
+impl ClientConnection {
+    /// Completes when there has been no request for [`HEAD_TIMEOUT`]. hyper has no such timeout for HTTP/2.
+    async fn idle(&self) {
+        loop {
+            let ((open, ended_at), now) = (*lock(&self.requests), Instant::now());
+            match open {
+                0 if now >= ended_at + HEAD_TIMEOUT => return,
+                0 => sleep_until(ended_at + HEAD_TIMEOUT).await,
+                _ => sleep_until(now + HEAD_TIMEOUT).await,
+            }
+        }
+    }
+}
+
+/// Counts a request as in progress.
+struct OpenRequest(Arc<ClientConnection>);
+
+impl OpenRequest {
+    fn new(connection: Arc<ClientConnection>) -> Self {
+        lock(&connection.requests).0 += 1;
+        Self(connection)
+    }
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        let mut requests = lock(&self.0.requests);
+        *requests = (requests.0 - 1, Instant::now());
+    }
+}
+
+impl<S: Site> Server<S> {
+    /// Accepts clients until the server drains. At the limit, further ones wait in the listener's backlog.
+    pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener, tls: Option<TlsAcceptor>) {
+        while let Some(Some((stream, from))) =
+            self.draining.run_until_cancelled(accept(&listener)).await
+        {
+            let Some(permit) = self.clients.acquire(from.ip()).await else {
+                continue;
+            };
+            let (server, tls) = (Arc::clone(&self), tls.clone());
+            self.threads.serve(stream, move |stream, share| {
+                Box::pin(server.handle_connection(stream, from, tls, (permit, share)))
+            });
+        }
+    }
+
+    async fn handle_connection(
+        self: Arc<Self>,
+        stream: TcpStream,
+        from: SocketAddr,
+        tls: Option<TlsAcceptor>,
+        held: (ClientPermit, Share),
+    ) {
+        // Failures are harmless: the connection is slower, or a dead client is detected later.
+        let _ = stream.set_nodelay(true);
+        let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT_MS);
+        let _ = rustix::net::sockopt::set_socket_keepalive(&stream, true);
+        // This fails only if the client has already disconnected.
+        let to = stream.local_addr().unwrap_or(from);
+        let connection = Arc::new(ClientConnection {
+            client: ClientInfo {
+                caller: Caller { from, to },
+                is_secure: tls.is_some(),
+            },
+            owner: self.handler.pool.owner(),
+            requests: Mutex::new((0, Instant::now())),
+            is_http2: Notify::new(),
+            _held: held,
+        });
+        let ended = match tls {
+            None => self.serve_http(stream, connection).await,
+            Some(tls) => {
+                Box::pin(async {
+                    let stream = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
+                    self.serve_http(stream, connection).await
+                })
+                .await
+            }
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%error, "a connection from outside failed");
+        }
+    }
+
+    async fn serve_http(
+        self: &Arc<Self>,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        client: Arc<ClientConnection>,
+    ) -> io::Result<()> {
+        let service = service_fn({
+            let (server, client) = (Arc::clone(self), Arc::clone(&client));
+            move |request| {
+                Box::pin(Arc::clone(&server).answer(request, OpenRequest::new(Arc::clone(&client))))
+            }
+        });
+        let mut builder = auto::Builder::new(TokioExecutor::new());
+        builder
+            .http1()
+            // `idle` covers it, without a timer for each request.
+            .header_read_timeout(None)
+            .max_buf_size(MAX_HEAD as usize);
+        builder
+            .http2()
+            .timer(TokioTimer::new())
+            .max_header_list_size(MAX_HEAD)
+            .max_concurrent_streams(MAX_STREAMS)
+            .keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_INTERVAL);
+        let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+        tokio::pin!(connection);
+        // HTTP/1.1 cannot close an idle connection without racing with the client's next request.
+        let goes_away = async {
+            client.is_http2.notified().await;
+            self.draining.cancelled().await;
+        };
+        let is_idle = tokio::select! {
+            biased;
+            ended = &mut connection => return ended.map_err(io::Error::other),
+            () = goes_away => false,
+            () = self.closing.cancelled() => false,
+            () = client.idle() => true,
+        };
+        connection.as_mut().graceful_shutdown();
+        if is_idle {
+            // The end of the last response may still be on its way.
+            return timeout(CLOSE_TIMEOUT, connection)
+                .await?
+                .map_err(io::Error::other);
+        }
+        tokio::select! {
+            ended = connection => ended.map_err(io::Error::other),
+            () = client.idle() => Err(io::ErrorKind::TimedOut.into()),
+        }
+    }
+
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        open: OpenRequest,
+    ) -> Result<Response<Body>, Infallible> {
+        let is_stream = request.version() == Version::HTTP_2;
+        let stream = is_stream.then(|| {
+            open.0.is_http2.notify_one();
+            self.streams.try_acquire(open.0.client.caller.from.ip())
+        });
+        let response = match stream {
+            Some(None) => Err(StatusCode::SERVICE_UNAVAILABLE.into()),
+            _ => self.handler.handle(request, &open.0).await,
+        };
+        let mut response = response.unwrap_or_else(Reply::into_response);
+        self.handler.site.count(response.status());
+        if !is_stream
+            && response.status() != StatusCode::SWITCHING_PROTOCOLS
+            && self.draining.is_cancelled()
+        {
+            response
+                .headers_mut()
+                .insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        // The request is in progress until its response body is dropped.
+        Ok(response.map(|body| holding(body, (stream, open))))
+    }
+}
