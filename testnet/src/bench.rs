@@ -4,6 +4,7 @@
 
 mod best_effort;
 pub(crate) mod classes;
+mod costs;
 pub(crate) mod error;
 pub(crate) mod host;
 mod hq;
@@ -62,6 +63,9 @@ pub(crate) struct Args {
     /// Path to the `starling` executable [default: next to this program]
     #[arg(long, value_name = "FILE")]
     exe: Option<PathBuf>,
+    /// For `costs`: the `starling` executable of an earlier version to compare with
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
 }
 
 /// Benchmarks with their own options.
@@ -90,6 +94,8 @@ enum Part {
     Ingress,
     /// Bulk transfer by service name between two nodes, compared with direct TCP
     Transfer,
+    /// CPU time of a connection, a download, a task and an idle node, compared with `--baseline`
+    Costs,
     /// Memory, CPU and gossip traffic of idle clusters of 1, 5 and 20 nodes
     Idle,
     /// Gossip traffic of a busy cluster of 20 nodes
@@ -115,6 +121,7 @@ enum Part {
 /// Sample sizes and durations.
 pub(crate) struct Scale {
     exe: PathBuf,
+    baseline: Option<PathBuf>,
     latency_samples: usize,
     rate_tasks: u32,
     rate_rounds: usize,
@@ -135,6 +142,7 @@ impl Scale {
     const fn thorough(exe: PathBuf) -> Self {
         Self {
             exe,
+            baseline: None,
             latency_samples: 1000,
             rate_tasks: 5000,
             rate_rounds: 5,
@@ -155,6 +163,7 @@ impl Scale {
     const fn quick(exe: PathBuf) -> Self {
         Self {
             exe,
+            baseline: None,
             latency_samples: 200,
             rate_tasks: 2000,
             rate_rounds: 1,
@@ -248,7 +257,7 @@ async fn measure(args: Args) -> Result<(), BenchError> {
     } else {
         Scale::thorough(exe)
     };
-    scale.only = args.only;
+    (scale.only, scale.baseline) = (args.only, args.baseline);
     let mut report = Report::new(args.quick);
     if let Some(path) = &args.json {
         // Fail now rather than after the run if the file is not writable.
@@ -298,6 +307,7 @@ async fn one(part: Part, report: &mut Report, scale: &Scale) -> Result<(), Bench
         }
         Part::Ingress => ingress::run(report, scale).await?,
         Part::Transfer => transfer::run(report, scale).await?,
+        Part::Costs => costs::run(report, scale).await?,
         Part::Idle => {
             for nodes in scale.idle_clusters {
                 idle::idle(report, scale, *nodes).await?;

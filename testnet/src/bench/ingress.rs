@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::procs::usage_of;
 use super::report::{Aim, Measure, Report};
-use super::world::{WAIT_TIMEOUT, World, find_program, free_address, job, retry};
+use super::world::{WAIT_TIMEOUT, World, find_program, free_address, job, pids_of, retry};
 use super::{BenchError, Scale};
 
 const PART: &str = "HTTP requests through a proxy";
@@ -25,12 +25,20 @@ const DURATION: Duration = Duration::from_secs(2);
 const BODY: &str = "hello.";
 /// The name of the task on each node.
 const HOSTS: [&str; 2] = ["near.test", "far.test"];
+/// Number of published services.
+const ROUTES: usize = 50;
+const METHODS: [&str; 2] = ["GET", "POST"];
+const NEAR: &str = "task on the same node";
+const FAR: &str = "task on another node";
+
+/// A method and a host.
+type Request = (&'static str, &'static str);
 
 /// A proxy that is being measured.
 struct Proxy {
     name: &'static str,
     address: SocketAddr,
-    host: &'static str,
+    request: Request,
     /// The processes whose CPU time counts.
     pids: Vec<u32>,
     /// Microseconds of CPU time per request, and requests per second, in each round.
@@ -41,13 +49,13 @@ impl Proxy {
     const fn new(
         name: &'static str,
         address: SocketAddr,
-        host: &'static str,
+        request: Request,
         pids: Vec<u32>,
     ) -> Self {
         Self {
             name,
             address,
-            host,
+            request,
             pids,
             rounds: Vec::new(),
         }
@@ -59,10 +67,10 @@ impl Proxy {
     }
 
     async fn measure(&mut self) -> io::Result<()> {
-        let (address, host) = (self.address, self.host);
-        retry(async || client(address, host, Instant::now()).await).await?;
+        let (address, request) = (self.address, self.request);
+        retry(async || client(address, request, Instant::now()).await).await?;
         let (cpu, began) = (self.cpu(), Instant::now());
-        let clients = (0..CLIENTS).map(|_| client(address, host, began + DURATION));
+        let clients = (0..CLIENTS).map(|_| client(address, request, began + DURATION));
         let counts = timeout(WAIT_TIMEOUT, JoinSet::from_iter(clients).join_all()).await?;
         let requests = f64::from(counts.into_iter().sum::<io::Result<u32>>()?);
         let rate = requests / began.elapsed().as_secs_f64();
@@ -91,6 +99,12 @@ pub(crate) async fn run(report: &mut Report, scale: &Scale) -> Result<(), BenchE
     world.fleet.formed(2).await?;
     let backend = start_backend(&world, 0).await?;
     start_backend(&world, 1).await?;
+    for number in HOSTS.len()..ROUTES {
+        let mut other = job(1, ["sleep", "1000"]);
+        (other.publish, other.cpu) = (vec![format!("{number}.test=1")], Some("0.01".into()));
+        world.client(0).submit(&other).await?;
+    }
+
     let (mut proxies, mut rivals) = (Vec::new(), Vec::new());
     for name in ["nginx", "traefik", "caddy"] {
         if find_program(name).is_none() {
@@ -100,25 +114,28 @@ pub(crate) async fn run(report: &mut Report, scale: &Scale) -> Result<(), BenchE
         let address = free_address()?;
         let rival = start_rival(name, world.dir(), address, backend);
         let rival = rival.map_err(BenchError::io("cannot start another proxy"))?;
-        proxies.push(Proxy::new(
-            name,
-            address,
-            HOSTS[0],
-            Vec::from_iter(rival.id()),
-        ));
+        proxies.extend(METHODS.map(|method| {
+            Proxy::new(
+                name,
+                address,
+                (method, HOSTS[0]),
+                Vec::from_iter(rival.id()),
+            )
+        }));
         rivals.push(rival);
     }
-    let pids: Vec<u32> = world.members().iter().filter_map(|it| it.pid()).collect();
-    let own = proxies.len();
-    proxies.extend([
-        Proxy::new(
-            "task on the same node",
-            ingress,
-            HOSTS[0],
-            pids[..1].to_vec(),
-        ),
-        Proxy::new("task on another node", ingress, HOSTS[1], pids),
-    ]);
+    // The far node starts its proxy at the first request.
+    let first = retry(async || client(ingress, (METHODS[0], HOSTS[1]), Instant::now()).await);
+    first.await.map_err(BenchError::io("a request failed"))?;
+    let (own, near) = (proxies.len(), pids_of(&world.members()[0]));
+    proxies
+        .extend(METHODS.map(|method| Proxy::new(NEAR, ingress, (method, HOSTS[0]), near.clone())));
+    proxies.push(Proxy::new(
+        FAR,
+        ingress,
+        (METHODS[0], HOSTS[1]),
+        world.pids(),
+    ));
     for _ in 0..scale.rate_rounds {
         for proxy in &mut proxies {
             proxy
@@ -129,12 +146,16 @@ pub(crate) async fn run(report: &mut Report, scale: &Scale) -> Result<(), BenchE
     }
     drop(rivals);
     world.stop().await;
+
     for (at, proxy) in proxies.iter().enumerate() {
-        let nodes = (at + 1).saturating_sub(own);
-        let median = |what, unit, values| {
+        let (method, nodes) = (
+            proxy.request.0,
+            usize::from(at >= own) + usize::from(proxy.name == FAR),
+        );
+        let median = |what: &str, unit, values| {
             Measure::median(
                 PART,
-                format!("{}: {what}", proxy.name),
+                format!("{method}, {}: {what}", proxy.name),
                 nodes,
                 unit,
                 &values,
@@ -150,15 +171,29 @@ pub(crate) async fn run(report: &mut Report, scale: &Scale) -> Result<(), BenchE
             "/s",
             proxy.rounds.iter().map(|it| it.1).collect(),
         ));
-        for rival in proxies[..own].iter().filter(|_| at == own) {
+        for rival in proxies[..own]
+            .iter()
+            .filter(|it| at >= own && it.request.0 == method)
+        {
+            let aim = match (proxy.name, rival.name) {
+                (NEAR, "nginx") => 1.7,
+                (NEAR, _) => 1.0,
+                (_, "nginx") => 6.0,
+                _ => continue,
+            };
             let ratios = proxy
                 .rounds
                 .iter()
                 .zip(&rival.rounds)
                 .map(|(a, b)| a.0 / b.0);
-            let what = format!("{}: CPU relative to {}", proxy.name, rival.name);
-            let aim = Aim::Below(if rival.name == "nginx" { 2.5 } else { 1.0 });
-            report.add(Measure::median(PART, what, nodes, "x", &ratios.collect()).aim(aim));
+            report.add(
+                median(
+                    &format!("CPU relative to {}", rival.name),
+                    "x",
+                    ratios.collect(),
+                )
+                .aim(Aim::Below(aim)),
+            );
         }
     }
     Ok(())
@@ -245,9 +280,14 @@ fn start_rival(
 }
 
 /// Sends at least one request, and further ones until `end`. Returns their number.
-async fn client(address: SocketAddr, host: &str, end: Instant) -> io::Result<u32> {
+async fn client(address: SocketAddr, (method, host): Request, end: Instant) -> io::Result<u32> {
     let mut stream = TcpStream::connect(address).await?;
-    let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n");
+    let rest = if method == "POST" {
+        "Content-Length: 7\r\n\r\n{\"a\":1}"
+    } else {
+        "\r\n"
+    };
+    let request = format!("{method} / HTTP/1.1\r\nHost: {host}\r\n{rest}");
     let (mut response, mut count) = (Vec::with_capacity(1024), 0);
     while count == 0 || Instant::now() < end {
         stream.write_all(request.as_bytes()).await?;

@@ -63,6 +63,31 @@ fn cpu(pid: u32) -> Option<f64> {
     Some((user + system) / TICKS)
 }
 
+/// The CPU time in seconds of the children that a process has waited for.
+pub(crate) fn children_cpu(pid: u32) -> Option<f64> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let ticks = stat.rsplit_once(") ")?.1.split(' ').skip(13).take(2);
+    Some(
+        ticks
+            .map(|it| it.parse::<f64>().ok())
+            .sum::<Option<f64>>()?
+            / TICKS,
+    )
+}
+
+/// The number of times that the threads of a process have slept.
+pub(crate) fn switches(pid: u32) -> Option<f64> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
+    let counts = threads.filter_map(|thread| {
+        let status = fs::read_to_string(thread.path().join("status")).ok()?;
+        let count = status
+            .lines()
+            .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
+        count.trim().parse::<f64>().ok()
+    });
+    Some(counts.sum())
+}
+
 fn kilobytes(text: &str, field: &str) -> Option<f64> {
     let line = text.lines().find_map(|line| line.strip_prefix(field))?;
     let number: f64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;

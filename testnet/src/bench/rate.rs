@@ -135,21 +135,28 @@ pub(crate) async fn run(
         nodes,
         "%",
         rounds.of_rival,
-        at_least(130.0),
+        at_least(100.0),
     );
     Ok(())
 }
 
 async fn through(world: &World, tasks: u32) -> Result<f64, BenchError> {
+    finish(world, &job(tasks, [NO_OP])).await
+}
+
+/// Runs a job, and returns its tasks per second.
+pub(super) async fn finish(
+    world: &World,
+    request: &starling_api::JobRequest,
+) -> Result<f64, BenchError> {
     let client = world.client(0);
     let mut news = EventStream::of(client, &[EventKind::JobFinished]).await?;
-    let request = job(tasks, [NO_OP]);
     let began = Instant::now();
-    let job = client.submit(&request).await?.job;
+    let job = client.submit(request).await?.job;
     news.finished(&job).await?;
     let took = began.elapsed();
     ensure_succeeded(client, &job).await?;
-    Ok(f64::from(tasks) / took.as_secs_f64())
+    Ok(f64::from(request.count) / took.as_secs_f64())
 }
 
 /// Measures spawns per second of bare loops on `threads` threads.

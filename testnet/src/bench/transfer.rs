@@ -57,7 +57,33 @@ async fn measure(scale: &Scale, is_distant: bool, bytes: u64) -> Result<Vec<[f64
     }
     world.fleet.add_with_token(token).await?;
     world.fleet.formed(2).await?;
-    // The tasks only give the source a name, and reveal the address of that name. This process is at both ends.
+    let named = name_source(&world, source).await?;
+    let listener = Arc::new(std::net::TcpListener::bind(source).map_err(failed())?);
+    download(&listener, named, 1).await.map_err(failed())?;
+    let mut rounds = Vec::new();
+    for _ in 0..scale.rate_rounds {
+        let direct = download(&listener, direct, bytes).await.map_err(failed())?;
+        let before = relays.bytes.load(Ordering::Relaxed);
+        rounds.push([
+            direct,
+            download(&listener, named, bytes).await.map_err(failed())?,
+        ]);
+        if is_distant && relays.bytes.load(Ordering::Relaxed) - before < bytes {
+            return Err(BenchError::Wrong(
+                "the nodes bypassed the distant link".to_owned(),
+            ));
+        }
+    }
+    world.stop().await;
+    Ok(rounds)
+}
+
+/// Returns the address at which the second node reaches a port of the first. The tasks only give the port a name, and
+/// reveal the address of that name. This process is at both ends.
+pub(super) async fn name_source(
+    world: &World,
+    source: SocketAddr,
+) -> Result<SocketAddr, BenchError> {
     let file = world.dir().join("address").display().to_string();
     let mut server = job(1, ["sleep", "1000"]);
     (server.name, server.expose) = (Some("source".to_owned()), vec![source.port()]);
@@ -81,29 +107,13 @@ async fn measure(scale: &Scale, is_distant: bool, bytes: u64) -> Result<Vec<[f64
             .parse()
             .map_err(io::Error::other)
     });
-    let named: SocketAddr = named.await.map_err(failed())?;
-    let listener = Arc::new(std::net::TcpListener::bind(source).map_err(failed())?);
-    download(&listener, named, 1).await.map_err(failed())?;
-    let mut rounds = Vec::new();
-    for _ in 0..scale.rate_rounds {
-        let direct = download(&listener, direct, bytes).await.map_err(failed())?;
-        let before = relays.bytes.load(Ordering::Relaxed);
-        rounds.push([
-            direct,
-            download(&listener, named, bytes).await.map_err(failed())?,
-        ]);
-        if is_distant && relays.bytes.load(Ordering::Relaxed) - before < bytes {
-            return Err(BenchError::Wrong(
-                "the nodes bypassed the distant link".to_owned(),
-            ));
-        }
-    }
-    world.stop().await;
-    Ok(rounds)
+    named
+        .await
+        .map_err(BenchError::io("the service has no address"))
 }
 
 /// Sends bytes from the listener to a client that connects to `address`. Returns MB/s.
-async fn download(
+pub(super) async fn download(
     listener: &Arc<std::net::TcpListener>,
     address: SocketAddr,
     bytes: u64,

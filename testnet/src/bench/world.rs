@@ -15,6 +15,7 @@ use starling_fleet::fleet::{Fleet, Member};
 use tempfile::TempDir;
 
 use super::BenchError;
+use super::procs::{Usage, usage_of};
 
 /// Maximum time for any single wait.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,14 +44,7 @@ fn build(dir: &Path) -> Result<(), BenchError> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let built = Command::new(cargo)
         .current_dir(dir)
-        .args([
-            "build",
-            "--release",
-            "--package",
-            "starling",
-            "--bin",
-            "starling",
-        ])
+        .args(["build", "--release", "--package", "starling", "--bins"])
         .status()
         .map_err(BenchError::io("cannot build the daemon"))?;
     if built.success() {
@@ -107,10 +101,35 @@ impl World {
         &self.fleet.members[at].client
     }
 
+    /// The daemons, runners and proxies.
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.members().iter().flat_map(pids_of).collect()
+    }
+
+    /// The resource use of [`World::pids`].
+    pub(crate) fn usage(&self) -> Usage {
+        let mut total = Usage::default();
+        self.pids()
+            .into_iter()
+            .filter_map(usage_of)
+            .for_each(|it| total += it);
+        total
+    }
+
     /// All daemons.
     pub(crate) fn members(&self) -> &[Member] {
         &self.fleet.members
     }
+}
+
+/// The daemon, the runner and the proxies of a node.
+pub(crate) fn pids_of(member: &Member) -> Vec<u32> {
+    member
+        .pid()
+        .into_iter()
+        .chain(member.runner())
+        .chain(member.proxies())
+        .collect()
 }
 
 /// A subscription to one daemon's new events.
