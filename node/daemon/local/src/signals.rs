@@ -65,7 +65,7 @@ impl Signals {
     }
 }
 
-/// Paces a loop that has work only after a change of the jobs, or for as long as it says so.
+/// Paces a loop that has work only after a change of the jobs, or for as long as it reports some.
 pub struct Pace {
     changes: watch::Receiver<()>,
     changed_at: Instant,

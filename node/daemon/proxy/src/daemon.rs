@@ -16,7 +16,7 @@ use crate::protocol::{Answer, Notice, Question};
 const QUEUE: usize = 1_024;
 /// Maximum time for a daemon to appear and to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-const ABSENT: &str = "the node's daemon does not respond";
+pub(crate) const ABSENT: &str = "the node's daemon does not respond";
 
 type Reply = Result<(Answer, Option<OwnedFd>), String>;
 
@@ -48,6 +48,10 @@ impl Daemon {
     pub(crate) fn detach(&self) {
         self.outbox.send_replace(None);
         lock(&self.pending).clear();
+    }
+
+    pub(crate) fn is_attached(&self) -> bool {
+        self.outbox.borrow().is_some()
     }
 
     /// Sends a message, unless the daemon is absent or slow.

@@ -131,6 +131,10 @@ impl Router {
 
     async fn call(&self, peer: &Peer, open: Open) -> Result<UnixStream, String> {
         let _turn = peer.calls.acquire().await;
+        if !self.daemon.is_attached() {
+            // Another task may be reachable on a link.
+            return Err(crate::daemon::ABSENT.to_owned());
+        }
         let question = Question::Call(peer.node, open);
         let (Answer::Call, Some(socket)) = self.daemon.ask(question).await? else {
             return Err("too many files are open".to_owned());

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_wire::{NodeId, Transport};
+use starling_wire::{Ed25519, NodeId, Signer as _, Transport};
 use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -106,7 +106,7 @@ impl Knowledge {
 }
 
 /// An open descriptor.
-struct Kept {
+struct Entry {
     descriptor: OwnedFd,
     role: Role,
     /// Stops serving it.
@@ -123,7 +123,7 @@ struct Parts {
 struct Process {
     daemon: Arc<Daemon>,
     parts: Option<Parts>,
-    kept: BTreeMap<Label, Kept>,
+    kept: BTreeMap<Label, Entry>,
     cluster: Arc<Cluster>,
     present: Knowledge,
     /// That of the previous daemon, and the time until which it applies.
@@ -219,7 +219,9 @@ impl Process {
         let mut notices = self.daemon.attach();
         let write = async {
             for (label, descriptor) in kept {
-                writer.send(&Notice::Kept(label), &[descriptor]).await?;
+                writer
+                    .send(&Notice::Descriptor(label), &[descriptor])
+                    .await?;
             }
             writer.tell(&Notice::Hello(hello)).await?;
             while let Some(notice) = notices.recv().await {
@@ -320,7 +322,11 @@ impl Process {
     fn begin(&mut self, seed: &[u8; 32]) -> io::Result<()> {
         let known = std::mem::take(&mut self.present).or(&self.previous.0);
         self.previous = (known, Some(Instant::now() + REJOIN_TIME));
-        if self.parts.is_none() {
+        if let Some(parts) = &self.parts {
+            if parts.router.me != Ed25519::from_seed(seed).node() {
+                return Err(io::Error::other("the node has a new key"));
+            }
+        } else {
             let router = Arc::new(Router::new(seed, Arc::clone(&self.daemon))?);
             tokio::spawn(wait::keep_awake(Arc::clone(&router)));
             let ingress = Ingress::new(Arc::clone(&router));
@@ -353,7 +359,7 @@ impl Process {
 
     fn keep(&mut self, label: Label, role: Role, descriptor: OwnedFd) -> io::Result<()> {
         let inode = |descriptor: &OwnedFd| rustix::fs::fstat(descriptor).map(|it| it.st_ino);
-        let is_same = |it: &Kept| it.role == role && inode(&it.descriptor) == inode(&descriptor);
+        let is_same = |it: &Entry| it.role == role && inode(&it.descriptor) == inode(&descriptor);
         let Some(parts) = self
             .parts
             .as_ref()
@@ -382,7 +388,7 @@ impl Process {
         let _serving = stop.drop_guard();
         self.kept.insert(
             label,
-            Kept {
+            Entry {
                 descriptor,
                 role,
                 _serving,

@@ -54,7 +54,7 @@ pub enum Order {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Notice {
     /// With a descriptor. These come before [`Notice::Hello`].
-    Kept(Label),
+    Descriptor(Label),
     Hello(Hello),
     Ask(u64, Question),
     /// A client waits for a service with `sleep_after`, or still uses it.
@@ -148,8 +148,10 @@ pub struct Cluster {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Member {
-    /// Its cluster ports, the most promising first. Empty if it is reached through a relay.
+    /// Its cluster ports, the most promising first.
     pub addresses: Vec<SocketAddr>,
+    /// Whether the daemon reaches it only through a relay or a punched hole.
+    pub is_indirect: bool,
     pub is_at_other_site: bool,
     /// Whether its daemon has failed or left. Its proxy may still work.
     pub is_lost: bool,

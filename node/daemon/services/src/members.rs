@@ -17,7 +17,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::directory::Directory;
 use crate::endpoint::EndpointSet;
-use crate::traffic::report_traffic;
 
 starling_peer::calls! { PeerRequest: pub Endpoints -> starling_api::ItemStream<EndpointSet>; }
 
@@ -28,18 +27,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The retry delay for a member that runs a version without service discovery.
 const OLD_VERSION_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Subscribes to all live members and reports traffic, once `enabled` becomes true.
+/// Subscribes to all live members, once `enabled` becomes true.
 pub(crate) async fn follow(directory: Directory, mut enabled: watch::Receiver<bool>) {
     if enabled.wait_for(|enabled| *enabled).await.is_err() {
         return;
     }
     // The local endpoints are needed too.
     let _local = directory.local().listen();
-    tokio::join!(
-        follow_members(&directory),
-        follow_roles(&directory),
-        report_traffic(&directory)
-    );
+    tokio::join!(follow_members(&directory), follow_roles(&directory));
 }
 
 async fn follow_members(directory: &Directory) {

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use crate::descriptors::Descriptors;
 use crate::directory::Directory;
 use crate::lock;
-use crate::traffic::Ledger;
+use crate::traffic::{Ledger, report_traffic};
 use launch::Attached;
 pub use launch::{CHECK, SUBCOMMAND, can_adopt};
 use session::Session;
@@ -228,7 +228,10 @@ impl Supervisor {
                     .wait_for(|all| !all.is_empty())
                     .await,
             );
-            cluster::describe(&directory, &net).await;
+            tokio::join!(
+                cluster::describe(&directory, &net),
+                report_traffic(&directory)
+            );
         };
         let release = async {
             sleep(INHERIT_TIMEOUT).await;

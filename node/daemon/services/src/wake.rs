@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::directory::Directory;
 
-/// Timeout of a request. Whoever waits for the service repeats it at this interval.
+/// Timeout of a request. It is repeated at this interval while a client waits.
 pub(crate) const WAKE_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Directory {

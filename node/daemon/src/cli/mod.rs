@@ -125,15 +125,24 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// Whether an error concerns the first word, and not the subcommand of a command.
+fn is_top_level(error: &clap::Error) -> bool {
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string);
+    usage.is_some_and(|it| it.contains("starling <COMMAND>"))
+}
+
 fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(args).map_err(suggest_visible)
 }
 
 /// Removes hidden commands from the suggestions for a mistyped one, and adds those whose letters were swapped.
 fn suggest_visible(mut error: clap::Error) -> clap::Error {
-    let Some(ContextValue::Strings(mut names)) = error.remove(ContextKind::SuggestedSubcommand)
-    else {
-        return error;
+    let mut names = match error.remove(ContextKind::SuggestedSubcommand) {
+        Some(ContextValue::Strings(names)) => names,
+        _ if error.kind() == clap::error::ErrorKind::InvalidSubcommand && is_top_level(&error) => {
+            Vec::new()
+        }
+        _ => return error,
     };
     let letters = |word: &str| word.chars().collect::<BTreeSet<_>>();
     let typed = error

@@ -171,8 +171,8 @@ impl<S: Site> Server<S> {
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
             .http1()
-            // `idle` covers it, without a timer for each request.
-            .header_read_timeout(None)
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEAD_TIMEOUT)
             .max_buf_size(MAX_HEAD as usize);
         builder
             .http2()

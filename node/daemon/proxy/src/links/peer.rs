@@ -83,14 +83,23 @@ struct PeerState {
     sessions: usize,
     /// When the last connection began. `None` unless [`Peer::keep`] runs.
     used_at: Option<Instant>,
-    /// Runs while the node's daemon is lost.
+    /// Runs while the node [`is_doubtful`].
     judge: Option<AbortOnDropHandle<()>>,
 }
 
+/// Whether the daemons have no direct link, so that those of the proxies may have failed too.
+const fn is_doubtful(member: &Member) -> bool {
+    member.is_lost || member.is_indirect
+}
+
 impl PeerState {
-    fn addresses(&self) -> &[SocketAddr] {
-        let member = self.member.as_ref().filter(|_| self.has_links);
-        member.map_or(&[], |it| &it.addresses)
+    /// `None` unless links to the node are worth trying.
+    fn addresses(&self) -> Option<&[SocketAddr]> {
+        let member = self
+            .member
+            .as_ref()
+            .filter(|it| self.has_links && !it.is_indirect);
+        member.map(|it| &it.addresses[..])
     }
 
     fn abort(&mut self, is_wanted: impl Fn(Option<Key>) -> bool) {
@@ -124,7 +133,7 @@ impl Peer {
 
     pub(super) fn update(self: &Arc<Self>, State { view, cluster, .. }: &State) {
         let mut state = lock(&self.state);
-        let before = state.addresses().to_vec();
+        let before = state.addresses().unwrap_or_default().to_vec();
         match cluster.members.get(&self.node) {
             None if cluster.is_open => {}
             member => state.member = member.filter(|it| !it.is_blocked).cloned(),
@@ -133,13 +142,17 @@ impl Peer {
             .reports()
             .get(&self.node)
             .is_some_and(|it| it.has_links);
-        if state.addresses().iter().any(|it| !before.contains(it))
+        if state
+            .addresses()
+            .unwrap_or_default()
+            .iter()
+            .any(|it| !before.contains(it))
             && *self.reach.borrow() == Reach::ThroughDaemon
         {
             self.reach.send_replace(Reach::Unknown);
             self.changed.notify_one();
         }
-        match state.member.as_ref().map(|it| it.is_lost) {
+        match state.member.as_ref().map(is_doubtful) {
             None => state.close_all(),
             Some(false) => state.judge = None,
             Some(true) => {
@@ -155,7 +168,7 @@ impl Peer {
         }
     }
 
-    /// Closes the links of a node whose daemon is lost, once its proxy stops responding too.
+    /// Closes the links of a doubtful node, once its proxy stops responding.
     fn start_judge(self: &Arc<Self>, state: &mut PeerState) {
         if state.sockets.is_empty() || state.judge.is_some() {
             return;
@@ -173,15 +186,16 @@ impl Peer {
     /// Registers a new link. Fails unless the node is a member.
     pub(super) fn admit(self: &Arc<Self>, link: &mut Link) -> io::Result<()> {
         let mut state = lock(&self.state);
-        let is_lost = state.member.as_ref().map(|it| it.is_lost);
-        let is_lost = is_lost.ok_or_else(|| io::Error::other("the node is not a member"))?;
+        let is_doubtful = state.member.as_ref().map(is_doubtful);
+        let is_doubtful =
+            is_doubtful.ok_or_else(|| io::Error::other("the node is not a member"))?;
         if state.sockets.len() == state.sockets.capacity() {
             state.sockets.retain(|it| it.strong_count() > 0);
         }
         state.sockets.push(Arc::downgrade(&link.socket));
         link.heard = self.heard.clone();
         self.heard.note();
-        if is_lost {
+        if is_doubtful {
             self.start_judge(&mut state);
         }
         Ok(())
@@ -217,7 +231,7 @@ impl Peer {
     pub(super) async fn is_direct(self: &Arc<Self>) -> bool {
         {
             let mut state = lock(&self.state);
-            if state.addresses().is_empty() {
+            if state.addresses().is_none() {
                 return false;
             }
             if state.used_at.replace(Instant::now()).is_none() {

@@ -1,9 +1,10 @@
 //! Serves the links that other nodes open.
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
-use starling_wire::Transport;
+use starling_wire::{NodeId, Transport};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::either::Either;
@@ -12,9 +13,10 @@ use super::Request;
 use super::link::Link;
 use super::peer::{HANDSHAKE_TIMEOUT, IDLE_TIMEOUT};
 use crate::datagrams::Datagrams;
+use crate::meters::Purpose;
 use crate::protocol::Open;
 use crate::relay;
-use crate::router::Router;
+use crate::router::{Router, State};
 
 impl Router {
     pub(crate) fn accept_link(self: &Arc<Self>, stream: TcpStream) {
@@ -55,14 +57,34 @@ impl Router {
                 None => return Ok(()),
                 Some(request) => match request?? {
                     Request::Control => return peer.control(link).await,
-                    Request::Open(open) => self.serve_connection(&mut link, open).await?,
+                    Request::Open(open) => self.serve_connection(&mut link, node, open).await?,
                 },
             }
         }
     }
 
+    /// Counts a connection here while its client's node has no daemon to report it. Otherwise its service would fall asleep.
+    async fn count_while_lost(&self, from: NodeId, open: Open) -> Infallible {
+        let metered = self.state().view.job(open.key.0.job).and_then(|job| {
+            let mut tasks = job.ready.iter();
+            tasks
+                .find(|it| it.endpoint.key() == open.key && it.endpoint.metering.is_some())
+                .cloned()
+        });
+        if let Some(task) = metered {
+            let mut states = self.states.subscribe();
+            let is_lost =
+                |it: &Arc<State>| it.cluster.members.get(&from).is_some_and(|it| it.is_lost);
+            while states.wait_for(is_lost).await.is_ok() {
+                let _counted = self.meters.open(&task, Purpose::Proxy);
+                drop(states.wait_for(|it| !is_lost(it)).await);
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Fails unless the link is idle afterwards.
-    async fn serve_connection(&self, link: &mut Link, open: Open) -> io::Result<()> {
+    async fn serve_connection(&self, link: &mut Link, from: NodeId, open: Open) -> io::Result<()> {
         let permit = self.inbound.acquire().await;
         let task = match (&permit, open.transport) {
             (None, _) => {
@@ -75,7 +97,11 @@ impl Router {
         let client = self.links.tunnel(&mut *link);
         // After an error, the connection is aborted.
         let _ = match task {
-            Ok(Either::Left(task)) => relay(client, task).await,
+            Ok(Either::Left(task)) => tokio::select! {
+                biased;
+                relayed = relay(client, task) => relayed,
+                never = self.count_while_lost(from, open) => match never {},
+            },
             Ok(Either::Right(task)) => {
                 Box::pin(Datagrams::Local(task).join(Datagrams::remote(client))).await
             }

@@ -115,7 +115,7 @@ impl Pair {
         }
     }
 
-    /// Tells a router about the other node, and the epoch of the task.
+    /// Gives a router the state of the other node, and the epoch of the task.
     fn update(&self, router: &Router, member: Option<Member>, epoch: starling_wire::Epoch) {
         let other = if router.me == self.near.me {
             self.far.me
@@ -255,6 +255,26 @@ async fn a_partition_fails_new_connections_and_then_the_open_ones() {
         "the connection timed out"
     );
     pair.update(&pair.near, Some(pair.member(true)), 1);
+    assert!(!echoes(&mut session).await);
+}
+
+#[tokio::test]
+async fn a_node_behind_a_relay_gets_calls_and_its_broken_links_are_closed() {
+    let pair = Pair::new().await;
+    let mut session = pair.session().await;
+    // A daemon that has just started knows no addresses yet.
+    pair.update(&pair.near, Some(Member::default()), 1);
+    pair.session().await;
+    pair.is_partitioned.send_replace(true);
+    pair.update(
+        &pair.near,
+        Some(Member {
+            is_indirect: true,
+            ..pair.member(false)
+        }),
+        1,
+    );
+    assert_eq!(pair.open(5432).await.err().unwrap(), "call 0");
     assert!(!echoes(&mut session).await);
 }
 

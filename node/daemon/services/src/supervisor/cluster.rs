@@ -27,7 +27,7 @@ fn members(engine: &Engine) -> BTreeMap<NodeId, Member> {
             addresses: addresses.filter_map(|text| tcp_socket(text)).collect(),
             is_at_other_site: engine.gossip().is_remote(&it.node),
             is_lost: !matches!(it.state, MemberState::Alive | MemberState::Suspect),
-            is_blocked: false,
+            ..Member::default()
         };
         (it.node, member)
     });
@@ -58,10 +58,8 @@ pub(super) async fn describe(directory: &Directory, net: &Net) {
                         .filter(|it| !member.addresses.contains(it)),
                 );
                 member.addresses.extend(further);
-                let is_direct = link.route.is_none_or(|it| it == Route::Direct);
-                member
-                    .addresses
-                    .truncate(if is_direct { MAX_ADDRESSES } else { 0 });
+                member.is_indirect = link.route.is_some_and(|it| it != Route::Direct);
+                member.addresses.truncate(MAX_ADDRESSES);
             }
         }
         for (node, member) in &mut members {

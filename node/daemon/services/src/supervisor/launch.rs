@@ -59,7 +59,7 @@ async fn attach(socket: PathBuf, descriptors: &Descriptors) -> io::Result<Attach
         let mut kept = Vec::new();
         loop {
             match reader.next().await? {
-                (Notice::Kept(label), files) => {
+                (Notice::Descriptor(label), files) => {
                     kept.extend(files.into_iter().map(|it| (label, it)))
                 }
                 (Notice::Hello(hello), _) => return io::Result::Ok((reader, writer, hello, kept)),

@@ -164,6 +164,10 @@ impl Session {
             self.supervisor().0.published.borrow().clone(),
             self.directory.view(),
         );
+        if self.directory.engine().keeps_tasks() {
+            // The daemon is closing its links, but the other nodes remain reachable for the proxy.
+            return Ok(());
+        }
         let (old, before) = (&sent.published, sent.view.reports());
         let mut orders = Vec::from_iter(changed(&new.cluster, &old.cluster).map(Order::Cluster));
         orders.extend(changed(&new.certificates, &old.certificates).map(Order::Certificates));
@@ -236,7 +240,7 @@ impl Session {
                     // The proxy has applied the filter for its own modules.
                     _ => tracing::info!("proxy: {text}"),
                 },
-                Notice::Kept(_) | Notice::Hello(_) => {}
+                Notice::Descriptor(_) | Notice::Hello(_) => {}
             }
         }
     }

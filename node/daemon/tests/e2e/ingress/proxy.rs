@@ -58,9 +58,14 @@ async fn by_name(world: &World) -> SocketAddr {
 
 /// A connection after a protocol upgrade, on which the task returns each byte in upper case.
 async fn session(at: SocketAddr) -> TcpStream {
+    session_at(at, "/").await
+}
+
+async fn session_at(at: SocketAddr, path: &str) -> TcpStream {
     let mut stream = TcpStream::connect(at).await.unwrap();
-    let head =
-        format!("GET / HTTP/1.1\r\nhost: {HOST}\r\nconnection: upgrade\r\nupgrade: shout\r\n\r\n");
+    let head = format!(
+        "GET {path} HTTP/1.1\r\nhost: {HOST}\r\nconnection: upgrade\r\nupgrade: shout\r\n\r\n"
+    );
     stream.write_all(head.as_bytes()).await.unwrap();
     let mut response = Vec::new();
     while !response.ends_with(b"\r\n\r\n") {
@@ -111,6 +116,16 @@ async fn sessions_across_nodes_survive_a_reload_and_a_crash_of_both_daemons() {
         under_load(at, reload(&world, node)).await;
         assert!(all_work().await);
     }
+    under_load(at, async {
+        assert!(world.fleet.hang_up(0).await.unwrap().success())
+    })
+    .await;
+    assert_eq!(
+        ask(at, get(HOST, "/")).await.unwrap().status,
+        StatusCode::OK
+    );
+    world.boot(0).await;
+    world.formed(2).await;
     world.fleet.kill_all(true);
     assert!(all_work().await);
     for node in 0..2 {
@@ -122,6 +137,33 @@ async fn sessions_across_nodes_survive_a_reload_and_a_crash_of_both_daemons() {
     assert!(all_work().await);
     let listed = world.client(0).services().await.unwrap().items;
     assert!(listed[0].endpoints[0].connections >= 2, "{listed:?}");
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_session_keeps_its_service_awake_while_the_daemon_of_its_client_is_down() {
+    let mut world = World::of(2).await;
+    let at = ingress_and_task(&mut world).await;
+    let mut jobs = Vec::new();
+    for name in ["used", "unused"] {
+        let mut job = service(name, 1, &[&format!("{HOST}/{name}")]);
+        job.sleep_after = Some(if name == "used" { "3s" } else { "8s" }.into());
+        jobs.push(world.client(1).submit(&job).await.unwrap().job);
+    }
+    until("the route of the service is known", SOON, async || {
+        let traefik = format!("{:?}", world.client(0).traefik().await.unwrap());
+        traefik.contains("/used").then_some(()).ok_or(traefik)
+    })
+    .await;
+    let mut session = session_at(at, "/used").await;
+    // This restarts the idle time of the other service, which then shows that enough time has passed.
+    drop(session_at(at, "/unused").await);
+    world.fleet.kill(0, true);
+    world
+        .job_when(1, &jobs[1], |job| job.summary.running == 0)
+        .await;
+    assert!(works(&mut session).await);
+    world.boot(0).await;
     world.end().await;
 }
 
