@@ -514,3 +514,36 @@ fn success_on_a_partitioned_owner_counts_unless_the_policy_is_replacement() {
         assert_eq!(succeeded_on(&mut world, task), Some(counted), "{policy:?}");
     }
 }
+
+#[test]
+fn one_instance_survives_when_its_owner_and_its_host_restart_together() {
+    for seed in 0..60 {
+        let Scene {
+            mut world,
+            owner,
+            host,
+            task,
+            ..
+        } = Scene::new(seed, 5, &spec(u32::MAX, Reconcile::LongestRunning));
+        world.run_for(2 * SECOND);
+        let instances = |world: &World| {
+            let machines = world.machines.iter();
+            let all = machines.filter_map(|it| Some((it.node, it.tasks.get(&task)?.epoch)));
+            Vec::from_iter(all)
+        };
+        world.kill(owner, false);
+        world.kill(host, false);
+        assert!(world.run_until(30 * SECOND, |it| instances(it).len() == 2));
+        world.run_for(2 * SECOND);
+        let before = instances(&world);
+        world.boot(owner);
+        world.run_for(Duration::from_millis(seed * seed / 8));
+        world.boot(host);
+        world.run_for(20 * SECOND);
+        let after = instances(&world);
+        assert!(
+            after.len() == 1 && before.contains(&after[0]),
+            "seed {seed}: {before:?}, and then {after:?}"
+        );
+    }
+}

@@ -1,6 +1,7 @@
 //! Duplicate instances of a task, as after a partition: choosing the one to keep, and stopping the other.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use starling_gossip::MemberState;
 use starling_wire::job::{Partition, Reconcile};
@@ -21,7 +22,11 @@ type Overlap = (Time, NodeId);
 
 /// Duplicate task instances that are being stopped, until their hosts report the end.
 #[derive(Debug, Default)]
-pub(super) struct Duplicates(BTreeMap<(NodeId, TaskId), (Epoch, Option<Overlap>)>);
+pub(super) struct Duplicates(
+    BTreeMap<(NodeId, TaskId), (Epoch, Option<Overlap>)>,
+    /// Those to which no halt has been sent yet.
+    BTreeSet<(NodeId, TaskId)>,
+);
 
 impl Duplicates {
     /// Records a duplicate, keeping an earlier overlap. Returns whether its epoch is new.
@@ -35,7 +40,26 @@ impl Duplicates {
         let known = self.0.get(&(node, task)).copied();
         let overlap = known.and_then(|(_, earlier)| earlier).or(overlap);
         self.0.insert((node, task), (epoch, overlap));
-        known.is_none_or(|(known, _)| known < epoch)
+        self.1.remove(&(node, task)) || known.is_none_or(|(known, _)| known < epoch)
+    }
+
+    /// Records a duplicate that gets its first halt with the next resend, unless it is adopted before.
+    fn defer(&mut self, node: NodeId, task: TaskId, epoch: Epoch) {
+        if let Entry::Vacant(entry) = self.0.entry((node, task)) {
+            entry.insert((epoch, None));
+            self.1.insert((node, task));
+        }
+    }
+
+    fn is_halted(&self, node: NodeId, task: TaskId, epoch: Epoch) -> bool {
+        self.0.get(&(node, task)).is_some_and(|it| it.0 == epoch) && !self.1.contains(&(node, task))
+    }
+
+    /// Forgets an instance that has become the current one before it got a halt.
+    fn spare(&mut self, node: NodeId, task: TaskId) {
+        if self.1.remove(&(node, task)) {
+            self.0.remove(&(node, task));
+        }
     }
 
     /// Removes a duplicate that has ended, unless a later one is recorded. Returns its overlap.
@@ -43,6 +67,7 @@ impl Duplicates {
         self.0
             .get(&(node, task))
             .filter(|(known, _)| *known <= epoch)?;
+        self.1.remove(&(node, task));
         self.0.remove(&(node, task))?.1
     }
 
@@ -52,6 +77,7 @@ impl Duplicates {
 
     pub(super) fn retain(&mut self, keep: impl Fn(NodeId, TaskId) -> bool) {
         self.0.retain(|(node, task), _| keep(*node, *task));
+        self.1.retain(|(node, task)| keep(*node, *task));
     }
 
     /// The duplicates, ordered by node.
@@ -110,6 +136,18 @@ impl Owner {
             .filter(|task| task.state == TaskState::Running && task.node != Some(from))
             .map(|task| began.max(task.began().unwrap_or(ctx.now)));
         let offers = job.spec.batch.offers;
+        // The saved placement may still report, and the policy may prefer it.
+        let is_unheard = before.is_none()
+            && policy != Reconcile::Replacement
+            && job.role.paused_until().is_some();
+        let unheard = job
+            .task(id.index)
+            .filter(|_| is_unheard)
+            .and_then(|it| Some((it.node?, it.epoch)));
+        if let Some((node, epoch)) = unheard.filter(|(node, _)| *node != from) {
+            self.liveness.duplicates.defer(node, id, epoch);
+        }
+        self.liveness.duplicates.spare(from, id);
         if let Some(mut task) = job.task_mut(id.index) {
             task.adopt(began);
             if offers {
@@ -137,6 +175,16 @@ impl Owner {
         emit(ctx, EventKind::TaskStarted, id, Some(from), detail);
     }
 
+    /// Whether an instance has been sent a halt as a duplicate, so that it must not replace the current one.
+    pub(in crate::owner) fn is_halted_duplicate(
+        &self,
+        node: NodeId,
+        id: TaskId,
+        epoch: Epoch,
+    ) -> bool {
+        self.liveness.duplicates.is_halted(node, id, epoch)
+    }
+
     /// Makes this instance the current one. The previous one is stopped, because no audit would cover it again.
     pub(in crate::owner) fn take_over(
         &mut self,
@@ -152,7 +200,9 @@ impl Owner {
         if let Some((old, before)) = task.switch_placement(from, epoch) {
             self.scheduler.remove_placement(Some(old), id, &self.jobs);
             let both = both.map(|since| (since, from));
-            self.halt_duplicate(old, id, before, both, ctx);
+            if both.is_some() || !self.liveness.duplicates.1.contains(&(old, id)) {
+                self.halt_duplicate(old, id, before, both, ctx);
+            }
         }
     }
 
@@ -257,6 +307,7 @@ impl Owner {
             let state = ctx.gossip.state(&node);
             jobs.contains(&id.job) && state.is_none_or(MemberState::is_live)
         });
+        self.liveness.duplicates.1.clear();
         let mut last: Option<NodeId> = None;
         let mut batch = Vec::new();
         for (node, id, epoch) in self.liveness.duplicates.iter() {

@@ -197,6 +197,7 @@ impl Owner {
     fn report_running(&mut self, from: NodeId, report: Report, ctx: &mut Ctx<'_>) -> Note {
         let (id, epoch) = (report.task, report.epoch);
         let began = ctx.now - Duration::from_millis(report.age_ms);
+        let is_halted = self.is_halted_duplicate(from, id, epoch);
         let Some(job) = self.jobs.get_mut(&id.job) else {
             return Note::Halt;
         };
@@ -221,7 +222,8 @@ impl Owner {
             // After a restart, both the saved placement and the saved home of the volume may be out of date.
             return Note::Wait;
         }
-        if is_placed && !has_data.unwrap_or_else(|| wins(policy, task, epoch, began)) {
+        if is_placed && !has_data.unwrap_or_else(|| !is_halted && wins(policy, task, epoch, began))
+        {
             self.stop_duplicate(from, id, (epoch, began), ctx);
             return Note::Wait;
         }
