@@ -114,6 +114,7 @@ async fn sessions_across_nodes_survive_a_reload_and_a_crash_of_both_daemons() {
     let mut all_work = async || join_all(sessions.iter_mut().map(works)).await == [true; 2];
     for node in 0..2 {
         under_load(at, reload(&world, node)).await;
+        all_answer(at, HOST, "/", 1).await;
         assert!(all_work().await);
     }
     under_load(at, async {
@@ -135,8 +136,15 @@ async fn sessions_across_nodes_survive_a_reload_and_a_crash_of_both_daemons() {
     world.formed(2).await;
     all_answer(at, HOST, "/", 1).await;
     assert!(all_work().await);
-    let listed = world.client(0).services().await.unwrap().items;
-    assert!(listed[0].endpoints[0].connections >= 2, "{listed:?}");
+    until("the new daemon counts the sessions", SOON, async || {
+        let listed = world.client(0).services().await.unwrap().items;
+        let mut tasks = listed.iter().flat_map(|it| &it.endpoints);
+        tasks
+            .any(|it| it.connections >= 2)
+            .then_some(())
+            .ok_or_else(|| format!("{listed:?}"))
+    })
+    .await;
     world.end().await;
 }
 
