@@ -30,8 +30,8 @@ const RATE: f64 = 100e6 / 8.0;
 
 pub(crate) async fn run(report: &mut Report, scale: &Scale) -> Result<(), BenchError> {
     for (name, is_distant, bytes, aim) in [
-        ("loopback", false, 512 << 20, 0.4),
-        ("40 ms, 100 Mbit/s", true, 32 << 20, 0.8),
+        ("loopback", false, 512 << 20, None),
+        ("40 ms, 100 Mbit/s", true, 32 << 20, Some(0.8)),
     ] {
         let rounds = measure(scale, is_distant, bytes).await?;
         let median = |what, nodes, unit, value: fn(&[f64; 2]) -> f64| {
@@ -40,7 +40,13 @@ pub(crate) async fn run(report: &mut Report, scale: &Scale) -> Result<(), BenchE
         };
         report.add(median("direct TCP", 0, "MB/s", |it| it[0]));
         report.add(median("by name", 2, "MB/s", |it| it[1]));
-        report.add(median("relative to direct", 2, "x", |it| it[1] / it[0]).aim(Aim::AtLeast(aim)));
+        // On loopback the CPU is the limit, which `costs` measures.
+        let relative = median("relative to direct", 2, "x", |it| it[1] / it[0]);
+        report.add(
+            aim.map(Aim::AtLeast)
+                .into_iter()
+                .fold(relative, Measure::aim),
+        );
     }
     Ok(())
 }
