@@ -13,6 +13,8 @@ pub(crate) enum Location {
     Node,
     Site,
     OtherSite,
+    /// On any node that has stopped responding.
+    Silent,
 }
 
 /// The tasks that a connection tries first.
@@ -33,6 +35,7 @@ impl Prefer {
             (Self::Node, Location::Node) | (Self::OtherSites, Location::OtherSite) => 0,
             (_, Location::Node | Location::Site) => 1,
             (_, Location::OtherSite) => 2,
+            (_, Location::Silent) => 3,
         }
     }
 }

@@ -87,6 +87,12 @@ impl Links {
         Arc::clone(peer)
     }
 
+    pub(crate) fn is_silent(&self, node: NodeId) -> bool {
+        lock(&self.peers)
+            .get(&node)
+            .is_some_and(|it| it.is_silent())
+    }
+
     /// Closes the links that the new state does not permit.
     pub(crate) fn update(&self, state: &State) {
         lock(&self.peers).retain(|node, peer| {

@@ -190,9 +190,12 @@ impl Router {
         }))
     }
 
-    fn location(&self, node: NodeId) -> Location {
+    pub(crate) fn location(&self, node: NodeId) -> Location {
         if node == self.me {
             return Location::Node;
+        }
+        if self.links.is_silent(node) {
+            return Location::Silent;
         }
         match self.states.borrow().cluster.members.get(&node) {
             Some(member) if member.is_at_other_site => Location::OtherSite,

@@ -35,6 +35,8 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const ADDRESS_DELAY: Duration = Duration::from_millis(300);
 /// The delay before a node that could not be dialed is tried again.
 const DIAL_DELAY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
+/// Time for which a node that did not respond is tried last, unless it responds before.
+const SILENT_TIME: Duration = Duration::from_secs(10);
 /// Time after which an idle link is closed.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of idle links to a node, per thread.
@@ -83,6 +85,8 @@ struct PeerState {
     sessions: usize,
     /// When the last connection began. `None` unless [`Peer::keep`] runs.
     used_at: Option<Instant>,
+    /// When the node last failed to respond, and the count of its signs of life then.
+    silent_at: Option<(Instant, u64)>,
     /// Runs while the node [`is_doubtful`].
     judge: Option<AbortOnDropHandle<()>>,
 }
@@ -221,10 +225,18 @@ impl Peer {
                 self.pings.send_replace(());
                 sleep(time - time / 4).await;
                 if self.heard.count() == before {
+                    lock(&self.state).silent_at = Some((Instant::now(), before));
                     return;
                 }
             }
         }
+    }
+
+    /// Whether the node recently failed to respond, and has given no sign of life since.
+    pub(super) fn is_silent(&self) -> bool {
+        let silent_at = lock(&self.state).silent_at;
+        silent_at
+            .is_some_and(|(at, count)| self.heard.count() == count && at.elapsed() < SILENT_TIME)
     }
 
     /// Whether a connection should use a link. At the first contact, waits for the result of a dial.

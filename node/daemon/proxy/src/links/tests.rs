@@ -9,6 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use super::*;
+use crate::balance::{Location, Prefer};
 use crate::daemon::Daemon;
 use crate::endpoint::EndpointSet;
 use crate::endpoint::tests::endpoint;
@@ -256,6 +257,20 @@ async fn a_partition_fails_new_connections_and_then_the_open_ones() {
     );
     pair.update(&pair.near, Some(pair.member(true)), 1);
     assert!(!echoes(&mut session).await);
+}
+
+#[tokio::test]
+async fn a_node_that_did_not_respond_is_tried_last_until_it_does() {
+    let pair = Pair::new().await;
+    let rank = || Prefer::Site.rank(pair.near.location(pair.far.me));
+    let _session = pair.session().await;
+    let usual = rank();
+    pair.is_partitioned.send_replace(true);
+    assert!(pair.open(5432).await.is_err());
+    assert!(rank() > Prefer::Site.rank(Location::OtherSite));
+    pair.is_partitioned.send_replace(false);
+    pair.session().await;
+    assert_eq!(rank(), usual);
 }
 
 #[tokio::test]
