@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::body::Body;
 use futures::future::{Either, ready};
 use http_body_util::BodyExt as _;
-use hyper::body::{Body as _, Incoming};
+use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::header::{
     AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderValue, TRANSFER_ENCODING,
 };
@@ -26,7 +26,7 @@ use crate::http::reply::Reply;
 use crate::http::routing::Match;
 use crate::http::server::ClientConnection;
 use crate::http::site::{Destination, Site};
-use crate::http::upload::{Progress, TASK_TIMEOUT, Upload};
+use crate::http::upload::{Arrived, Progress, TASK_TIMEOUT, Upload};
 use crate::http::upstream::{self, Verification};
 use crate::links::Peer;
 use crate::{Prefer, Reusable};
@@ -198,17 +198,20 @@ async fn send(
         (Reusable::Idle(_), None) => return Err(StatusCode::BAD_GATEWAY),
     };
     parts.headers.remove(EXPECT);
-    if let Some(body) = body {
-        let progress = Arc::<Progress>::default();
-        let upload = Upload::new(Body::new(body), Arc::clone(&progress), false);
-        let request = Request::from_parts(parts, Body::new(upload));
-        let sent = Box::pin(progress.limit(async { link.await?.send(request, pool).await }));
-        return match sent.await? {
-            Err(_) if progress.has_client_failed() => Err(StatusCode::REQUEST_TIMEOUT),
-            sent => Ok(sent),
-        };
-    }
-    let request = Request::from_parts(parts, Body::empty());
+    let body = match body.map_or(Arrived::All(Bytes::new()), Arrived::of) {
+        Arrived::All(bytes) => bytes,
+        Arrived::Part(body) => {
+            let progress = Arc::<Progress>::default();
+            let upload = Upload::new(body, Arc::clone(&progress), false);
+            let request = Request::from_parts(parts, Body::new(upload));
+            let sent = Box::pin(progress.limit(async { link.await?.send(request, pool).await }));
+            return match sent.await? {
+                Err(_) if progress.has_client_failed() => Err(StatusCode::REQUEST_TIMEOUT),
+                sent => Ok(sent),
+            };
+        }
+    };
+    let request = Request::from_parts(parts, Body::from(body));
     let sent = timeout(TASK_TIMEOUT, async {
         link.await?.send(request, pool).await
     });

@@ -112,10 +112,10 @@ fn headers(auth: &ForwardAuth, original: &request::Parts) -> HeaderMap {
         value.and_then(|it| it.to_str().ok()).unwrap_or_default()
     };
     let (host, method, target) = (text("host"), original.method.as_str(), &original.uri);
-    let url = format!("{}://{host}{target}", text(head::FORWARDED_PROTO));
+    let url = format!("{}://{host}{target}", text(head::FORWARDED_PROTO.as_str()));
     // A trusted proxy may pass on a client's values for these, so they are always replaced.
     for (name, value) in [
-        (head::FORWARDED_HOST, host),
+        (head::FORWARDED_HOST.as_str(), host),
         ("x-forwarded-method", method),
         ("x-forwarded-uri", &target.to_string()),
         ("x-original-method", method),

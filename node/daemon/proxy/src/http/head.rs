@@ -12,20 +12,21 @@ use starling_peer::caller::Caller;
 use starling_wire::route::IpRange;
 
 /// Hop-by-hop headers, in addition to those that `Connection` lists.
-const HOP_BY_HOP: [HeaderName; 5] = [
+static HOP_BY_HOP: [HeaderName; 8] = [
     CONNECTION,
+    HeaderName::from_static("keep-alive"),
+    HeaderName::from_static("proxy-connection"),
     PROXY_AUTHENTICATE,
     PROXY_AUTHORIZATION,
     TE,
     TRANSFER_ENCODING,
+    UPGRADE,
 ];
-const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
-const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 /// The prefix of headers that only proxies may set.
 pub(crate) const FORWARDED_BY: &str = "x-forwarded-";
-const FORWARDED_FOR: &str = "x-forwarded-for";
-pub(crate) const FORWARDED_HOST: &str = "x-forwarded-host";
-pub(crate) const FORWARDED_PROTO: &str = "x-forwarded-proto";
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
 /// The peer of a connection, which may be a proxy.
 #[derive(Clone, Copy, Debug)]
@@ -82,13 +83,12 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let upgrade = upgrade.filter(|it| it.to_str().is_ok() && !words(it).any(is_http));
     let upgrade = upgrade.cloned();
     let named = headers.get_all(CONNECTION).iter().flat_map(words);
-    let named: Vec<HeaderName> = named.filter_map(|name| name.parse().ok()).collect();
-    let others = [KEEP_ALIVE, PROXY_CONNECTION, UPGRADE];
+    let named = named.filter_map(|name| name.parse::<HeaderName>().ok());
     // Removing `Host` or `Content-Length` would let a client make the task misread the request.
-    let named = named
-        .into_iter()
-        .filter(|name| *name != HOST && *name != "content-length");
-    for name in named.chain(HOP_BY_HOP).chain(others) {
+    let named = named.filter(|name| *name != HOST && *name != "content-length");
+    // Comparing the few names of a message is faster than hashing each of these.
+    let fixed = headers.keys().filter(|it| HOP_BY_HOP.contains(it));
+    for name in Vec::from_iter(named.chain(fixed.cloned())) {
         headers.remove(name);
     }
     if let Some(protocol) = upgrade {
@@ -119,15 +119,24 @@ pub(crate) fn remove(headers: &mut HeaderMap, name: &str) {
 /// Replaces a header. An empty value removes it.
 pub(crate) fn set(headers: &mut HeaderMap, name: &str, value: &str) {
     remove(headers, name);
-    if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
-        && !value.is_empty()
-    {
-        headers.insert(name, value);
+    if let Ok(name) = HeaderName::try_from(name) {
+        replace(headers, name, value);
     }
+}
+
+/// Like [`set`], for a header that has no other spelling in `headers`.
+fn replace(headers: &mut HeaderMap, name: HeaderName, value: &str) {
+    match HeaderValue::try_from(value) {
+        Ok(value) if !value.is_empty() => headers.insert(name, value),
+        _ => headers.remove(name),
+    };
 }
 
 /// Replaces a request's URI with this path and the request's query.
 pub(crate) fn set_path(request: &mut request::Parts, path: &str) -> Result<(), StatusCode> {
+    if request.uri.authority().is_none() && request.uri.path() == path {
+        return Ok(());
+    }
     let target = match request.uri.query() {
         Some(query) => uri::PathAndQuery::try_from(format!("{path}?{query}")),
         None => uri::PathAndQuery::try_from(path),
@@ -159,7 +168,7 @@ pub(crate) fn for_task(
         join_cookies(headers);
     }
     let origin = set_forwarding_headers(headers, host, client, trusted_proxies);
-    set(headers, HOST.as_str(), host);
+    replace(headers, HOST, host);
     request.version = Version::HTTP_11;
     origin
 }
@@ -200,7 +209,7 @@ fn set_forwarding_headers(
             break;
         }
     }
-    set(headers, FORWARDED_FOR, &hops.join(", "));
+    replace(headers, FORWARDED_FOR, &hops.join(", "));
     let scheme = headers
         .get_all(FORWARDED_PROTO)
         .iter()
@@ -208,13 +217,10 @@ fn set_forwarding_headers(
         .last();
     let is_https = |scheme: &str| ["https", "wss"].contains(&&*scheme.to_ascii_lowercase());
     let is_secure = scheme.map_or(client.is_secure, is_https);
-    set(
-        headers,
-        FORWARDED_PROTO,
-        if is_secure { "https" } else { "http" },
-    );
+    let scheme = HeaderValue::from_static(if is_secure { "https" } else { "http" });
+    headers.insert(FORWARDED_PROTO, scheme);
     if !headers.contains_key(FORWARDED_HOST) {
-        set(headers, FORWARDED_HOST, host);
+        replace(headers, FORWARDED_HOST, host);
     }
     Origin { address, is_secure }
 }
@@ -303,8 +309,8 @@ mod tests {
             ("192.0.2.9, unknown", ""),
         ] {
             let headers = [
-                (FORWARDED_FOR, hops),
-                (FORWARDED_PROTO, "https"),
+                ("x-forwarded-for", hops),
+                ("x-forwarded-proto", "https"),
                 ("x-forwarded-user", "me"),
                 ("x_forwarded_user", "root"),
             ];

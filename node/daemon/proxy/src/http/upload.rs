@@ -8,6 +8,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Body, Bytes, Frame, SizeHint};
 use tokio::sync::Notify;
@@ -68,6 +70,32 @@ impl Progress {
             response = response => Ok(response),
             () = stalled => Err(StatusCode::GATEWAY_TIMEOUT),
         }
+    }
+}
+
+/// The state of a body with a known length. A small one usually arrives with its head, and then needs no timers.
+pub(crate) enum Arrived {
+    All(Bytes),
+    /// The whole body, of which a part is missing.
+    Part(axum::body::Body),
+}
+
+impl Arrived {
+    pub(crate) fn of<B>(mut body: B) -> Self
+    where
+        B: Body<Data = Bytes, Error: Into<axum::BoxError>> + Unpin + Send + 'static,
+    {
+        let length = body.size_hint().exact();
+        let first = match body.frame().now_or_never().flatten() {
+            Some(Ok(frame)) => match frame.into_data() {
+                Ok(bytes) if Some(bytes.len() as u64) == length => return Self::All(bytes),
+                Ok(bytes) => Some(Ok(Frame::data(bytes))),
+                Err(frame) => Some(Ok(frame)),
+            },
+            other => other.map(|it| it.map_err(axum::Error::new)),
+        };
+        let frames = stream::iter(first).chain(BodyStream::new(axum::body::Body::new(body)));
+        Self::Part(axum::body::Body::new(StreamBody::new(frames)))
     }
 }
 
@@ -147,9 +175,6 @@ impl Body for Upload {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use futures::{StreamExt as _, stream};
-    use http_body_util::BodyExt as _;
-
     use super::*;
 
     const TICK: Duration = Duration::from_millis(1);

@@ -100,6 +100,29 @@ async fn a_connection_that_has_carried_a_body_serves_only_its_own_client() {
 }
 
 #[tokio::test]
+async fn a_body_that_arrives_in_parts_is_forwarded_whole() {
+    let task = task(async |mut stream: TcpStream| {
+        assert!(
+            until(&mut stream, "\r\n\r\nh")
+                .await
+                .contains("content-length: 2\r\n")
+        );
+        let head = "HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n";
+        stream.write_all(head.as_bytes()).await.unwrap();
+        let rest = until(&mut stream, "i").await;
+        stream.write_all(rest.as_bytes()).await.unwrap();
+    });
+    let mut client = TcpStream::connect(serve(&[task.await]).await.0)
+        .await
+        .unwrap();
+    let (first, rest) = POST.as_bytes().split_at(POST.len() - 1);
+    client.write_all(first).await.unwrap();
+    assert!(until(&mut client, "\r\n\r\n").await.contains("200 OK"));
+    client.write_all(rest).await.unwrap();
+    assert_eq!(until(&mut client, "i").await, "i");
+}
+
+#[tokio::test]
 async fn a_post_is_not_repeated_if_the_task_closes_its_connection() {
     let mut client = TcpStream::connect(serve_counter(1).await).await.unwrap();
     assert_eq!(number(&mut client, POST).await, "0.0;");
