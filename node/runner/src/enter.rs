@@ -19,6 +19,7 @@ use rustix::thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, se
 
 use crate::context::{self, UserIds};
 use crate::runner::reason;
+use crate::user_spawner::{self, SPAWNER_ARG};
 use crate::vms::{End, Machine, supervise};
 use crate::watchdog;
 use crate::{isolation, private_mounts};
@@ -169,7 +170,7 @@ impl Plan {
 }
 
 /// Runs the hidden subcommand with the arguments after it. It executes the task's program or runs the runner's
-/// watchdog. If the program cannot start, it reports that to the runner and exits with 127. Call it before any thread
+/// watchdog or a spawner. If the program cannot start, it reports that to the runner and exits with 127. Call it before any thread
 /// is started.
 pub fn enter_main(args: impl IntoIterator<Item = OsString>) -> ! {
     let mut args = args.into_iter().peekable();
@@ -182,6 +183,13 @@ pub fn enter_main(args: impl IntoIterator<Item = OsString>) -> ! {
             eprintln!("the watchdog failed: {error}");
         }
         std::process::exit(i32::from(watched.is_err()));
+    }
+    if args.next_if(|word| word == SPAWNER_ARG).is_some() {
+        let served = user_spawner::serve(args);
+        if let Err(error) = &served {
+            eprintln!("a spawner failed: {error}");
+        }
+        std::process::exit(i32::from(served.is_err()));
     }
     if args.next_if(|word| word == INSIDE).is_some() {
         let plan = Plan::from_args(args);
@@ -288,14 +296,8 @@ fn prepare(plan: &Plan) -> Result<(), String> {
         isolation::become_best_effort();
     }
     if let Some((uid, gid, groups)) = &plan.user {
-        let groups: Vec<Gid> = groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
-        let (uid, gid) = (Uid::from_raw(*uid), Gid::from_raw(*gid));
-        let taken = set_thread_groups(&groups)
-            .and_then(|()| set_thread_res_gid(gid, gid, gid))
-            .and_then(|()| set_thread_res_uid(uid, uid, uid));
-        if let Err(error) = taken {
-            return Err(format!("cannot become user {}: {error}", uid.as_raw()));
-        }
+        become_user(*uid, *gid, groups)
+            .map_err(|error| format!("cannot become user {uid}: {error}"))?;
     }
     if let Some(dir) = dir {
         // Root entered it, before the mounts. From there, relative paths would lead to the hidden directories.
@@ -316,6 +318,15 @@ fn prepare(plan: &Plan) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Switches the user of a process that has only one thread.
+pub(crate) fn become_user(uid: u32, gid: u32, groups: &[u32]) -> rustix::io::Result<()> {
+    let groups: Vec<Gid> = groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
+    let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
+    set_thread_groups(&groups)?;
+    set_thread_res_gid(gid, gid, gid)?;
+    set_thread_res_uid(uid, uid, uid)
 }
 
 #[cfg(test)]

@@ -46,6 +46,8 @@ pub mod task_pids;
 #[doc(hidden)]
 pub mod terminal;
 #[doc(hidden)]
+pub mod user_spawner;
+#[doc(hidden)]
 pub mod vms;
 mod watchdog;
 

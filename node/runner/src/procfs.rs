@@ -28,7 +28,10 @@ pub struct Stat {
 
 /// Reads the status line of `pid`; none if there is no such process.
 pub fn stat(pid: u32) -> Option<Stat> {
-    parse_stat(&fs::read(format!("/proc/{pid}/stat")).ok()?)
+    // One read suffices, because the fields of `Stat` are at the start of the line.
+    let (mut file, mut line) = (File::open(format!("/proc/{pid}/stat")).ok()?, [0; 1024]);
+    let count = file.read(&mut line).ok()?;
+    parse_stat(&line[..count])
 }
 
 fn parse_stat(line: &[u8]) -> Option<Stat> {

@@ -14,12 +14,13 @@ use super::procs::{Usage, children_cpu, switches};
 use super::rate::{NO_OP, finish};
 use super::report::{Aim, Measure, Report};
 use super::transfer::{download, name_source};
-use super::world::{WAIT_TIMEOUT, World, free_address, job, retry};
+use super::world::{WAIT_TIMEOUT, World, free_address, job, retry, with_spawners};
 use super::{BenchError, Scale};
 
 const PART: &str = "CPU time of all processes";
 const CONNECTIONS: u32 = 2_000;
 const DOWNLOAD_MB: u32 = 512;
+const WARM_UP_TASKS: u32 = 100;
 const IDLE_SERVICES: u32 = 50;
 /// Time after a change until the daemon's loops have slowed down.
 const QUIET_TIME: Duration = Duration::from_secs(20);
@@ -156,11 +157,11 @@ async fn connections(
 async fn per_task(world: &World, request: &JobRequest) -> Result<(f64, f64), BenchError> {
     let runners = Vec::from_iter(world.members().iter().filter_map(|it| it.runner()));
     let children = || {
-        runners
-            .iter()
-            .filter_map(|pid| children_cpu(*pid))
-            .sum::<f64>()
+        let parents = runners.iter().copied().flat_map(with_spawners);
+        parents.filter_map(children_cpu).sum::<f64>()
     };
+    // An idle spawner would exit during the job, and take its CPU time with it.
+    finish(world, &job(WARM_UP_TASKS, [NO_OP])).await?;
     let before = children();
     let own = cpu_of(world, finish(world, request)).await?;
     let count = f64::from(request.count);

@@ -75,6 +75,17 @@ pub(crate) fn children_cpu(pid: u32) -> Option<f64> {
     )
 }
 
+/// The children of a runner that start the tasks of other users.
+pub(crate) fn spawners(runner: u32) -> Vec<u32> {
+    let children = fs::read_to_string(format!("/proc/{runner}/task/{runner}/children"));
+    let children = children.unwrap_or_default();
+    let is_spawner = |pid: &&str| {
+        fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| it == "task-spawner\n")
+    };
+    let spawners = children.split_whitespace().filter(is_spawner);
+    spawners.filter_map(|pid| pid.parse().ok()).collect()
+}
+
 /// The number of times that the threads of a process have slept.
 pub(crate) fn switches(pid: u32) -> Option<f64> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();

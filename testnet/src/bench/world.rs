@@ -122,14 +122,19 @@ impl World {
     }
 }
 
-/// The daemon, the runner and the proxies of a node.
+/// The daemon, the runner, its spawners and the proxies of a node.
 pub(crate) fn pids_of(member: &Member) -> Vec<u32> {
     member
         .pid()
         .into_iter()
-        .chain(member.runner())
+        .chain(member.runner().into_iter().flat_map(with_spawners))
         .chain(member.proxies())
         .collect()
+}
+
+/// The parents of a node's tasks.
+pub(crate) fn with_spawners(runner: u32) -> impl Iterator<Item = u32> {
+    std::iter::once(runner).chain(super::procs::spawners(runner))
 }
 
 /// A subscription to one daemon's new events.

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use starling_runner::cgroup::{GROUP_PREFIX, Hierarchies};
 use starling_runner::client::Processes;
 use starling_runner::runner::{Key, mark_of, read_mark};
+use starling_runner::user_spawner::is_spawner;
 use starling_runner::{clock, procfs};
 
 use super::FreezeError;
@@ -101,12 +102,18 @@ impl Members {
         if self.marks.is_empty() {
             return BTreeSet::new();
         }
+        let starts_tasks = |pid: u32| {
+            let is_child = || procfs::stat(pid).map(|stat| stat.parent) == self.runner;
+            Some(pid) == self.runner || is_spawner(pid) && is_child()
+        };
         let is_member = |pid: &u32| {
             let is_main = self.mains.contains(pid)
-                && procfs::stat(*pid).map(|stat| stat.parent) == self.runner;
-            // The runner carries a task's mark while it starts that task.
-            let is_other = Some(*pid) == self.runner || *pid == std::process::id();
-            is_main || (!is_other && read_mark(*pid).is_some_and(|mark| self.marks.contains(&mark)))
+                && procfs::stat(*pid).is_some_and(|stat| starts_tasks(stat.parent));
+            // A process carries a task's mark while it starts that task.
+            is_main
+                || read_mark(*pid).is_some_and(|mark| self.marks.contains(&mark))
+                    && !starts_tasks(*pid)
+                    && *pid != std::process::id()
         };
         let roots = procfs::pids().into_iter().filter(is_member);
         let pids: BTreeSet<u32> = roots.flat_map(procfs::Tree::of).collect();

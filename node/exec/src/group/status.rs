@@ -6,6 +6,7 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use starling_runner::context::name_in_supervisor;
@@ -36,6 +37,8 @@ pub(crate) struct ProcessGroups {
     dir: PathBuf,
     /// The command that runs a supervisor.
     command: Vec<String>,
+    /// The tasks that have a file.
+    keys: Mutex<BTreeSet<Key>>,
 }
 
 impl ProcessGroups {
@@ -47,14 +50,20 @@ impl ProcessGroups {
         let exe = exe.unwrap_or_else(|| config.exe.clone()).into_os_string();
         let words = std::iter::once(&exe).chain(&config.enter_args);
         let words = words.map(|word| word.to_string_lossy().into_owned());
+        let keys = paths::keys(&dir);
         let groups = Self {
+            keys: Mutex::new(keys.clone()),
             dir: std::path::absolute(&dir).unwrap_or(dir),
             command: words.chain([SUPERVISOR_ARG.to_owned()]).collect(),
         };
-        for key in paths::keys(&groups.dir).difference(held) {
+        for key in keys.difference(held) {
             groups.remove(*key);
         }
         groups
+    }
+
+    fn keys(&self) -> MutexGuard<'_, BTreeSet<Key>> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn path(&self, (task, epoch): Key) -> PathBuf {
@@ -67,6 +76,7 @@ impl ProcessGroups {
             return Ok(());
         }
         let status = self.path((launch.task, launch.epoch));
+        self.keys().insert((launch.task, launch.epoch));
         fs::create_dir_all(&self.dir)?;
         fs::set_permissions(&self.dir, Permissions::from_mode(PASSABLE))?;
         // A repeated launch keeps the status.
@@ -129,8 +139,10 @@ impl ProcessGroups {
     }
 
     pub(crate) fn remove(&self, key: Key) {
-        // Most tasks have no file, and the next daemon removes a remaining one.
-        let _ = fs::remove_file(self.path(key));
+        if self.keys().remove(&key) {
+            // The next daemon removes a remaining file.
+            let _ = fs::remove_file(self.path(key));
+        }
     }
 }
 

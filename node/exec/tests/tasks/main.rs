@@ -10,6 +10,7 @@ mod leftovers;
 mod limits;
 mod logs;
 mod progress;
+mod spawners;
 mod starting;
 mod survival;
 mod world;
@@ -40,7 +41,11 @@ const TESTS: &[(&str, Test)] = tests! {
     starting: exit_codes_and_signals_are_distinguished, start_failures_report_their_cause,
         a_task_gets_its_environment_and_a_directory_of_its_own, a_task_is_started_once,
         two_thousand_tasks_end_exactly_once, hundreds_run_at_once, a_task_can_run_as_another_user,
-        a_long_data_directory_works, a_second_runner_does_not_start;
+        a_long_data_directory_works, a_second_runner_does_not_start,
+        a_script_without_an_interpreter_line_runs_in_the_shell;
+    spawners: a_task_gets_the_same_process_as_from_the_runner, every_way_to_end_is_reported,
+        tasks_run_once_and_keep_their_status_when_they_attack_their_parent,
+        a_spawner_is_closed_to_its_user_and_ends_when_idle, the_time_of_a_task_counts_once;
     endings: a_stopped_task_ends_in_its_grace_or_is_killed, a_stop_overrides_an_eviction,
         a_token_file_exists_until_its_task_must_stop,
         stopping_an_unknown_task_prevents_its_start, shutdown_evicts_and_ends_the_runner,

@@ -281,6 +281,25 @@ pub(crate) async fn a_task_can_run_as_another_user() {
     world.finish().await;
 }
 
+pub(crate) async fn a_script_without_an_interpreter_line_runs_in_the_shell() {
+    let mut world = World::new().await;
+    let dir = tempfile::tempdir().unwrap();
+    let script = dir.path().join("script");
+    fs::write(&script, "exit $1\n").unwrap();
+    for path in [dir.path(), &script] {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let other = rustix::process::geteuid().is_root().then_some("nobody");
+    for (index, user) in (0..).zip([None, other]) {
+        let launch = Launch {
+            user: user.map(str::to_owned),
+            ..world.task(index, &[script.to_str().unwrap(), "9"])
+        };
+        assert_eq!(world.run(launch).await, Outcome::Exited(9), "{user:?}");
+    }
+    world.finish().await;
+}
+
 pub(crate) async fn a_long_data_directory_works() {
     let mut world = World::with(|config| {
         let long = "d".repeat(75);

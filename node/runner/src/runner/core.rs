@@ -11,6 +11,7 @@ mod starts;
 mod status_pipe;
 mod tasks;
 pub(super) mod tokens;
+mod user_spawners;
 mod watchdog;
 mod weights;
 
@@ -40,12 +41,14 @@ use crate::protocol::{Event, Settings, clip};
 use leftovers::Leftovers;
 use requests::SHUTDOWN_KILL_TIMEOUT;
 use spawn::Spawner;
+pub(crate) use tasks::Ending;
 use tasks::{Entry, records};
 use watchdog::Watchdog;
 
 const LISTENER: u64 = 0;
 const DAEMON: u64 = 1;
 const SIGNALS: u64 = 2;
+const SPAWNERS: u64 = 3;
 /// Flag of an epoll token that consists of a task's number and refers to its progress pipe.
 pub(super) const PROGRESS: u64 = 1 << 63;
 /// The same for the status pipe of a virtual machine's supervisor.
@@ -131,6 +134,7 @@ impl Runner {
         }
         let journal = Journal::create(records(&memory.mark, &memory.boot, &tasks))?;
         Ok(Self {
+            spawner: Spawner::new(&epoll)?,
             epoll,
             listener,
             signals,
@@ -142,7 +146,6 @@ impl Runner {
             journal,
             rewrite_after: None,
             janitor: Janitor::start()?,
-            spawner: Spawner::new()?,
             work: Workspace::new(),
             tidying: false,
             limiters: BTreeMap::new(),
@@ -190,6 +193,7 @@ impl Runner {
                     LISTENER => self.accept(),
                     DAEMON => self.receive(now),
                     SIGNALS => signalled = true,
+                    SPAWNERS => self.spawner.of_users.receive(),
                     token if token & PROGRESS != 0 => self.progress(now, token ^ PROGRESS),
                     token if token & STATUS != 0 => self.read_status_pipe(token ^ STATUS),
                     token => streams.push(token),
@@ -201,6 +205,10 @@ impl Runner {
                 }
                 self.reap(now);
             }
+            for (pid, ending) in std::mem::take(&mut self.spawner.of_users.exits) {
+                self.handle_exit(now, pid, ending);
+            }
+            self.spawner.of_users.expire(now);
             for token in streams {
                 self.pump(token);
             }
@@ -215,6 +223,7 @@ impl Runner {
             self.flush();
             self.watchdog_behind = self.watchdog.is_behind();
         }
+        self.spawner.of_users.clear();
         self.kill_descendants();
         self.flush();
         for limiter in std::mem::take(&mut self.limiters).into_values() {
@@ -324,7 +333,8 @@ impl Runner {
     }
 
     fn timeout(&self, now: Instant) -> Option<Timespec> {
-        if !self.more.is_empty() || !self.queue.is_empty() {
+        let spawners = &self.spawner.of_users;
+        if !self.more.is_empty() || !self.queue.is_empty() || !spawners.exits.is_empty() {
             return Some(Timespec {
                 tv_sec: 0,
                 tv_nsec: 0,
@@ -341,7 +351,15 @@ impl Runner {
             .then_some(now + REWRITE_RETRY_DELAY);
         let overdue = self.leave_by.map(|by| by + SHUTDOWN_KILL_TIMEOUT);
         let watchdog = self.watchdog_behind.then_some(now + WATCHDOG_RETRY_DELAY);
-        let wakes = [self.timers.next(), idle, kills, rewrite, overdue, watchdog];
+        let wakes = [
+            self.timers.next(),
+            idle,
+            spawners.next_expiry(),
+            kills,
+            rewrite,
+            overdue,
+            watchdog,
+        ];
         let next = wakes.into_iter().flatten().min()?;
         // Wake slightly late, because waking early would waste an iteration.
         let wait = next.saturating_duration_since(now) + Duration::from_micros(100);

@@ -11,6 +11,7 @@ use std::thread;
 use super::{Key, marks};
 use crate::cgroup::{GROUP_PREFIX, TaskGroup};
 use crate::logs::retained::RetainedLogs;
+use crate::user_spawner::is_spawner;
 use crate::{paths, procfs};
 
 /// Capacity of the queue. When it is full, the runner blocks.
@@ -93,7 +94,7 @@ fn move_processes(moves: &BTreeMap<u64, Vec<PathBuf>>) {
             };
             // Leaving a frozen group would resume the process.
             let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"));
-            if groups.is_ok_and(|groups| !groups.contains(GROUP_PREFIX)) {
+            if groups.is_ok_and(|groups| !groups.contains(GROUP_PREFIX)) && !is_spawner(pid) {
                 for file in files {
                     has_moved |= fs::write(file, pid.to_string()).is_ok();
                 }

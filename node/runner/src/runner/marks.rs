@@ -50,7 +50,7 @@ fn by_variable(environment: &[u8]) -> Option<u64> {
 }
 
 /// Runs `action` so that the processes it spawns inherit the mark.
-pub(super) fn mark<T>(number: u64, action: impl FnOnce() -> T) -> T {
+pub(crate) fn mark<T>(number: u64, action: impl FnOnce() -> T) -> T {
     let before = getrlimit(Resource::Rttime);
     let marked = Rlimit {
         current: Some(number),

@@ -25,6 +25,8 @@ use std::path::Path;
 use rustix::fs::Mode;
 use starling_wire::{Epoch, TaskId};
 
+pub(crate) use self::core::Ending;
+pub(crate) use marks::mark as with_mark;
 pub use marks::read as read_mark;
 pub(crate) use program::{reason, resolve};
 pub use recover::mark_of;

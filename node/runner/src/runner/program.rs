@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{Mode, OFlags, open};
 use rustix::io::Errno;
 
 /// Resolves `program`, searching the directories of `path` if it has no slash. Relative entries are relative to `dir`,
@@ -43,6 +44,17 @@ pub(crate) fn resolve(program: &str, path: &OsStr, dir: &Path) -> Result<PathBuf
             )
         },
     ))
+}
+
+/// Whether the error means that a file is text without a `#!` line. `execvp` passes such a file to the shell, but
+/// `posix_spawn` does not.
+pub(super) fn needs_shell(error: &io::Error, file: &Path) -> bool {
+    let is_text = || {
+        let (flags, mut head) = (OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, [0; 80]);
+        let count = rustix::io::read(open(file, flags, Mode::empty())?, &mut head)?;
+        Ok::<_, Errno>(!head[..count].contains(&0))
+    };
+    Errno::from_io_error(error) == Some(Errno::NOEXEC) && is_text() == Ok(true)
 }
 
 /// Whether a start that failed with this error may succeed on retry.

@@ -29,6 +29,7 @@ use crate::clock;
 use crate::procfs::Tree;
 use crate::runner::Key;
 use crate::task_pids::TaskPids;
+use crate::user_spawner::is_spawner;
 use contention::Contention;
 use limits::Limits;
 pub use memory::task_memory;
@@ -258,14 +259,15 @@ impl Sensor {
         };
         let known = Vec::from_iter(self.pids.iter().flat_map(TaskPids::all));
         // Containers are children of their runtime, not of the runner.
-        self.trees.update(
-            known
-                .iter()
-                .map(|(_, pid)| *pid)
-                .chain(Tree::children_of(runner)),
-        );
+        let mains = BTreeSet::from_iter(known.iter().map(|(_, pid)| *pid));
+        let children = Tree::children_of(runner).into_iter();
+        let (mut parents, mut roots): (Vec<u32>, Vec<u32>) =
+            children.partition(|pid| !mains.contains(pid) && is_spawner(*pid));
+        roots.extend(parents.iter().copied().flat_map(Tree::children_of));
+        parents.push(runner);
+        self.trees.update(mains.into_iter().chain(roots));
         let ticks = self.trees.0.values().map(|it| it.ticks);
-        let ticks = ticks.fold(trees::ticks_of(&[runner]), u64::saturating_add);
+        let ticks = ticks.fold(trees::ticks_of(&parents), u64::saturating_add);
         let tasks = known
             .into_iter()
             .filter_map(|(key, pid)| Some((key, self.trees.0.get(&pid)?.clone())));

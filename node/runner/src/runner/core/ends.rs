@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use rustix::event::epoll;
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process_group, wait};
+use rustix::process::{
+    Pid, Signal, WaitOptions, WaitStatus, kill_process, kill_process_group, wait,
+};
 use starling_wire::Outcome;
 
 use super::status_pipe::StatusPipe;
@@ -32,23 +34,27 @@ impl Runner {
     /// Reaps all exited children.
     pub(super) fn reap(&mut self, now: Instant) {
         loop {
-            match wait(WaitOptions::NOHANG) {
-                Ok(Some((pid, status))) => self.handle_exit(now, pid, status),
+            match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
+                Ok(Some((pid, status))) => self.handle_status(now, pid, status),
                 Err(Errno::INTR) => {}
                 Ok(None) | Err(_) => break,
             }
         }
-        if self.watchdog.has_exited() {
-            self.watchdog_ended(now);
+    }
+
+    fn handle_status(&mut self, now: Instant, pid: Pid, status: WaitStatus) {
+        if let Some(ending) = Ending::of(status) {
+            self.spawner.of_users.reaped(pid);
+            self.handle_exit(now, pid, ending);
+        } else if self.spawner.of_users.contains(pid)
+            || self.watchdog.is(pid.as_raw_pid().unsigned_abs())
+        {
+            // A stopped spawner would hold back the exits of its tasks, and a stopped watchdog would not enforce leases.
+            let _ = kill_process(pid, Signal::KILL);
         }
     }
 
-    fn handle_exit(&mut self, now: Instant, pid: Pid, status: WaitStatus) {
-        let ending = match (status.exit_status(), status.terminating_signal()) {
-            (Some(code), _) => Ending::Code(code),
-            (None, Some(signal)) => Ending::Signal(signal),
-            (None, None) => return,
-        };
+    pub(super) fn handle_exit(&mut self, now: Instant, pid: Pid, ending: Ending) {
         let Some(key) = self.by_pid.remove(&pid) else {
             let pid = pid.as_raw_pid().unsigned_abs();
             if self.watchdog.is(pid) {

@@ -158,11 +158,8 @@ impl Runner {
     }
 
     fn find_orphans(&mut self) -> bool {
-        let (by_pid, watchdog) = (&self.by_pid, &self.watchdog);
-        let is_known = |pid: u32| {
-            let is_main = procfs::pid(pid).is_some_and(|pid| by_pid.contains_key(&pid));
-            is_main || watchdog.is(pid)
-        };
+        let is_own = |pid| self.by_pid.contains_key(&pid) || self.spawner.of_users.contains(pid);
+        let is_known = |pid: u32| procfs::pid(pid).is_some_and(is_own) || self.watchdog.is(pid);
         self.leftovers.find(is_known)
     }
 

@@ -54,9 +54,12 @@ impl ProgressPipe {
     /// Creates the pipe, owned by `user` if given.
     pub(super) fn new((task, epoch): Key, user: Option<&User>) -> io::Result<Self> {
         let path = std::env::current_dir()?.join(paths::progress(task, epoch));
-        // An earlier start attempt may have created it.
-        let _ = fs::remove_file(&path);
-        mknodat(CWD, &path, FileType::Fifo, Mode::from_raw_mode(0o600), 0)?;
+        let create = || mknodat(CWD, &path, FileType::Fifo, Mode::from_raw_mode(0o600), 0);
+        if create().is_err() {
+            // An earlier start attempt may have created it.
+            let _ = fs::remove_file(&path);
+            create()?;
+        }
         let open = File::options()
             .read(true)
             .write(true)

@@ -1,11 +1,13 @@
 //! Spawns a task's process. The common case uses std's `posix_spawn` path, with no fork of the runner's memory and no
-//! pre-exec closure. Tasks with limits, devices, a lease or their own user go through the `enter` step (`enter.rs`).
+//! pre-exec closure. Tasks with limits, devices or a lease go through the `enter` step (`enter.rs`), and the other tasks
+//! of another user through that user's spawner (`user_spawners.rs`).
 
 use std::borrow::Cow;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,20 +15,22 @@ use std::process::Command;
 use rustix::fs::Mode;
 use rustix::io::ioctl_fionbio;
 use rustix::pipe::{PipeFlags, pipe_with};
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Pid, Resource, Rlimit, getegid, getrlimit, setrlimit};
 use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
 
 use super::progress::{self, ProgressPipe};
 use super::status_pipe::StatusPipe;
 use super::tokens;
+use super::user_spawners::UserSpawners;
 use crate::context::{TaskContext, UserIds};
 use crate::enter::Plan;
 use crate::launch::Launch;
 use crate::runner::marks;
-use crate::runner::program::{is_transient, reason, resolve};
+use crate::runner::program::{is_transient, needs_shell, reason, resolve};
 use crate::runner::streams::Stream;
 use crate::runner::users::{self, User, UserCache};
 use crate::runner::work::Workspace;
+use crate::user_spawner::Start;
 use crate::vms::VARIABLE;
 use crate::{paths, procfs};
 
@@ -37,6 +41,9 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 const DEFAULT_LANG: &str = "C.UTF-8";
 /// The runner's umask, which makes its files private.
 const PRIVATE: Mode = Mode::from_raw_mode(0o077);
+
+/// The standard input, output and error of a child. The default input is `/dev/null`.
+type Ends<'a> = (Option<&'a OwnedFd>, &'a OwnedFd, &'a OwnedFd);
 
 /// Why a process could not be spawned.
 #[derive(Debug)]
@@ -84,7 +91,8 @@ pub(super) struct EnterStep<'a> {
 /// Spawns task processes.
 #[derive(Debug)]
 pub(super) struct Spawner {
-    null: File,
+    pub(super) of_users: UserSpawners,
+    null: OwnedFd,
     /// A copy of the runner's standard error, which is redirected during a spawn.
     stderr: OwnedFd,
     /// Variables of the runner that tasks never inherit.
@@ -106,7 +114,7 @@ pub(super) struct Spawner {
 impl Spawner {
     /// Raises the runner's open file limit to the hard limit, since each running task needs two to five descriptors.
     /// Tasks get the original limit, because some programs close every possible descriptor one by one.
-    pub(super) fn new() -> io::Result<Self> {
+    pub(super) fn new(epoll: &OwnedFd) -> io::Result<Self> {
         let before = getrlimit(Resource::Nofile);
         let mut raised = Rlimit {
             current: before.maximum,
@@ -117,10 +125,11 @@ impl Spawner {
         }
         let starling = |key: &OsString| key.as_encoded_bytes().starts_with(b"STARLING_");
         let uid = rustix::process::geteuid().as_raw();
-        let null = File::open("/dev/null")?;
+        let null = OwnedFd::from(File::open("/dev/null")?);
         dup2_stdin(&null)?;
         dup2_stdout(&null)?;
         Ok(Self {
+            of_users: UserSpawners::new(epoll)?,
             null,
             stderr: io::stderr().as_fd().try_clone_to_owned()?,
             hidden: std::env::vars_os()
@@ -158,8 +167,8 @@ impl Spawner {
         let dir = work
             .enter(launch, user.as_ref())
             .map_err(Failure::Permanent)?;
-        let command = command(launch)?;
-        let Some((name, arguments)) = command.split_first() else {
+        let words = command(launch)?;
+        let Some((name, arguments)) = words.split_first() else {
             return Err(Failure::Permanent("the command is empty".to_owned()));
         };
         let path = launch
@@ -176,6 +185,7 @@ impl Spawner {
             }
         };
 
+        let enter = step.enter;
         let step = Some(step).filter(|step| {
             // A user without supplementary groups needs no `enter` step, unless the task specifies a directory, which
             // the user may be unable to enter.
@@ -190,7 +200,7 @@ impl Spawner {
             Some(step) => {
                 let status_pipe = pipe().map_err(failed)?;
                 (
-                    enter_command(step, launch, &command, user.as_ref(), &program)?,
+                    enter_command(step, launch, &words, user.as_ref(), &program)?,
                     Some(status_pipe),
                 )
             }
@@ -243,14 +253,39 @@ impl Spawner {
         let (err, err_child) = pipe().map_err(failed)?;
         let stdin = status_pipe.as_ref().map(|(_, child)| child);
         let ends = (stdin, &out_child, &err_child);
-        let child = self
-            .with_stdio_of_task(ends, || {
-                marks::mark(marks::number(mark), || command.spawn())
-            })
-            .map_err(failed)?;
-        let start = procfs::stat(child.id()).map_or(0, |stat| stat.start);
+        let mark = marks::number(mark);
+        let by_spawner = user.as_ref().filter(|_| stdin.is_none()).and_then(|user| {
+            let bytes = |text: &OsStr| text.as_encoded_bytes().to_vec().into();
+            let variables = command.get_envs();
+            let start = Start {
+                program: bytes(program.as_os_str()),
+                arguments: words.to_vec(),
+                dir: bytes(dir.as_os_str()),
+                inherits,
+                variables: variables.map(|it| (bytes(it.0), it.1.map(bytes))).collect(),
+                mark,
+            };
+            let user = (user.uid, user.gid);
+            self.add_spawner(enter, user).ok()?;
+            self.of_users
+                .spawn(user, &start, &[out_child.as_fd(), err_child.as_fd()])
+        });
+        let pid = by_spawner.unwrap_or_else(|| self.spawn_directly(&mut command, ends, mark));
+        let pid = match pid {
+            Err(error) if needs_shell(&error, &dir.join(&program)) => {
+                // Setting the group, even to the same one, makes std use `fork` and `execvp`.
+                command.gid(
+                    user.as_ref()
+                        .map_or_else(|| getegid().as_raw(), |it| it.gid),
+                );
+                self.spawn_directly(&mut command, ends, mark)
+            }
+            pid => pid,
+        };
+        let pid = pid.map_err(failed)?;
+        let start = procfs::stat(pid).map_or(0, |stat| stat.start);
         Ok(Child {
-            pid: Pid::from_child(&child),
+            pid: procfs::pid(pid).ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))?,
             start,
             streams: [Stream::new(out), Stream::new(err)],
             status_pipe: status_pipe.map(|(ours, _)| StatusPipe::new(ours)),
@@ -260,6 +295,21 @@ impl Spawner {
                 inherits,
             },
         })
+    }
+
+    fn spawn_directly(&self, command: &mut Command, ends: Ends<'_>, mark: u64) -> io::Result<u32> {
+        self.with_stdio_of_task(ends, || Ok(marks::mark(mark, || command.spawn())?.id()))
+    }
+
+    /// Starts the spawner of a user, unless it runs or cannot be had.
+    fn add_spawner(&mut self, enter: &[OsString], user: (u32, u32)) -> io::Result<()> {
+        if enter.is_empty() || !self.of_users.lacks(user) {
+            return Ok(());
+        }
+        let (socket, theirs) = UnixStream::pair()?;
+        let ends = (Some(&theirs.into()), &self.null, &self.stderr);
+        let child = self.with_stdio_of_task(ends, || UserSpawners::command(enter, user).spawn())?;
+        self.of_users.add(user, Pid::from_child(&child), socket)
     }
 
     /// The part of a task's context that its job does not specify. `user` is given if the task runs as another user.
@@ -309,7 +359,7 @@ impl Spawner {
     /// limit.
     fn with_stdio_of_task<T>(
         &self,
-        (stdin, out, err): (Option<&OwnedFd>, &OwnedFd, &OwnedFd),
+        (stdin, out, err): Ends<'_>,
         action: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
         let (before, raised) = self.files;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, WaitStatus, kill_process_group};
+use serde::{Deserialize, Serialize};
 use starling_wire::Outcome;
 
 use super::progress::ProgressPipe;
@@ -77,10 +78,18 @@ impl Running {
 }
 
 /// How a process ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Ending {
     Code(i32),
     Signal(i32),
+}
+
+impl Ending {
+    /// `None` if the process has only stopped.
+    pub(crate) fn of(status: WaitStatus) -> Option<Self> {
+        let signal = status.terminating_signal().map(Self::Signal);
+        status.exit_status().map(Self::Code).or(signal)
+    }
 }
 
 /// The journal records that describe these tasks.

@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Signal, WaitOptions, waitpid};
+use rustix::process::Signal;
 
 use super::tasks::Entry;
 use crate::procfs;
@@ -95,21 +95,6 @@ impl Watchdog {
         {
             process.flush();
         }
-    }
-
-    /// Returns whether the watchdog has exited. Kills it if it is paused, since it would not enforce leases.
-    pub(super) fn has_exited(&self) -> bool {
-        let Some(pid) = self.process.as_ref().map(|process| process.pid) else {
-            return false;
-        };
-        let options = WaitOptions::NOHANG | WaitOptions::UNTRACED;
-        let Ok(Some((_, status))) = waitpid(procfs::pid(pid), options) else {
-            return false;
-        };
-        if status.stopped() {
-            procfs::signal(pid, Signal::KILL);
-        }
-        !status.stopped()
     }
 }
 
