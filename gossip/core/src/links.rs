@@ -67,6 +67,8 @@ pub(crate) struct Links {
     pub(crate) ring: BTreeSet<NodeId>,
     /// Peers whose links are not closed to stay within the limit.
     kept: BTreeSet<NodeId>,
+    /// Peers with an open call. Its bytes do not pass through the protocol.
+    calling: BTreeSet<NodeId>,
     /// Whether the nodes form a full mesh.
     pub(crate) full: bool,
     /// Exchanges to open when there is budget for them.
@@ -401,11 +403,18 @@ impl Gossip {
         peer.is_some_and(|peer| peer.dialling || peer.up.is_some())
     }
 
-    /// Whether the link has carried traffic recently, or has just come up.
+    /// Whether the link has a call, has carried traffic recently, or has just come up.
     fn is_used(&self, now: Time, node: &NodeId) -> bool {
         let up = self.links.peers.get(node).and_then(|peer| peer.up);
         up.is_some_and(|up| now.since(up) < IDLE_TIMEOUT)
             || self.heard_within(now, node, IDLE_TIMEOUT)
+            || self.links.calling.contains(node)
+    }
+
+    /// Sets the peers with which a call is open. Their links count as in use when the next link comes up.
+    #[doc(hidden)]
+    pub fn set_calling(&mut self, peers: impl IntoIterator<Item = NodeId>) {
+        self.links.calling = peers.into_iter().collect();
     }
 
     /// Sets the peers whose links are not closed to stay within the link limit, at most as many as the view holds. They

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 
 use crate::NetError;
-use crate::stats::Counters;
+use crate::stats::{Counters, OpenCall};
 
 /// Maximum size of a request, in bytes.
 pub const MAX_REQUEST: usize = 1024 * 1024;
@@ -71,8 +71,7 @@ pub struct IncomingCall {
 #[derive(Debug)]
 pub struct CallReply {
     stream: Stream,
-    peer: NodeId,
-    stats: Arc<Counters>,
+    call: OpenCall,
     /// Counts this call against the caller's limit of concurrent calls.
     _permit: OwnedSemaphorePermit,
 }
@@ -91,7 +90,7 @@ impl CallReply {
         }
         // Both limits are far below 4 GiB.
         self.write(&[&(size as u32).to_be_bytes(), &chunk]).await?;
-        self.stats.call_bytes_sent.add(LENGTH + size);
+        self.call.stats.call_bytes_sent.add(LENGTH + size);
         Ok(())
     }
 
@@ -101,7 +100,7 @@ impl CallReply {
         self.stream
             .close()
             .await
-            .map_err(|error| interrupted(self.peer, error.to_string()))
+            .map_err(|error| interrupted(self.call.peer, error.to_string()))
     }
 
     /// Marks the response as complete, and waits until the caller has closed the call. That takes one round trip, plus
@@ -128,7 +127,7 @@ impl CallReply {
         };
         write
             .await
-            .map_err(|_: io::Error| interrupted(self.peer, "the caller disconnected".into()))
+            .map_err(|_: io::Error| interrupted(self.call.peer, "the caller disconnected".into()))
     }
 
     /// Converts the call into a bidirectional byte stream, which the caller must expect. The stream no longer counts
@@ -136,7 +135,7 @@ impl CallReply {
     pub fn into_bytes(self) -> CallBytes {
         CallBytes {
             stream: self.stream,
-            stats: self.stats,
+            call: self.call,
         }
     }
 }
@@ -145,8 +144,7 @@ impl CallReply {
 #[derive(Debug)]
 pub struct CallStream {
     stream: Stream,
-    peer: NodeId,
-    stats: Arc<Counters>,
+    call: OpenCall,
     /// The partially received length or chunk. It is stored here so that [`CallStream::next`] is cancel-safe.
     buffer: Vec<u8>,
     filled: usize,
@@ -164,7 +162,7 @@ impl CallStream {
     pub fn into_bytes(self) -> CallBytes {
         CallBytes {
             stream: self.stream,
-            stats: self.stats,
+            call: self.call,
         }
     }
 
@@ -199,8 +197,7 @@ impl CallStream {
         let (buffer, filled, in_chunk, done) = (vec![0; LENGTH], 0, false, false);
         Ok(Self {
             stream,
-            peer,
-            stats,
+            call: OpenCall::new(peer, stats),
             buffer,
             filled,
             in_chunk,
@@ -212,12 +209,12 @@ impl CallStream {
         while !self.done {
             if let Err(reason) = ready!(self.poll_fill(cx)) {
                 self.done = true;
-                return Poll::Ready(Some(Err(interrupted(self.peer, reason))));
+                return Poll::Ready(Some(Err(interrupted(self.call.peer, reason))));
             }
             self.filled = 0;
             let full = std::mem::replace(&mut self.buffer, vec![0; LENGTH]);
             if std::mem::take(&mut self.in_chunk) {
-                self.stats.call_bytes_received.add(LENGTH + full.len());
+                self.call.stats.call_bytes_received.add(LENGTH + full.len());
                 return Poll::Ready(Some(Ok(full)));
             }
             let length = full
@@ -259,7 +256,7 @@ impl CallStream {
 #[derive(Debug)]
 pub struct CallBytes {
     stream: Stream,
-    stats: Arc<Counters>,
+    call: OpenCall,
 }
 
 impl AsyncRead for CallBytes {
@@ -269,7 +266,7 @@ impl AsyncRead for CallBytes {
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
-        self.stats.call_bytes_received.add(read);
+        self.call.stats.call_bytes_received.add(read);
         Poll::Ready(Ok(read))
     }
 }
@@ -281,7 +278,7 @@ impl AsyncWrite for CallBytes {
         buffer: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, buffer))?;
-        self.stats.call_bytes_sent.add(written);
+        self.call.stats.call_bytes_sent.add(written);
         Poll::Ready(Ok(written))
     }
 
@@ -311,8 +308,7 @@ pub(crate) async fn serve(
     stats.call_bytes_received.add(LENGTH + request.len());
     let reply = CallReply {
         stream,
-        peer: from,
-        stats,
+        call: OpenCall::new(from, stats),
         _permit: permit,
     };
     // This fails only if the receiver was dropped. The caller then sees an interrupted call.

@@ -225,6 +225,12 @@ impl Net {
         self.diversion.get_or_init(|| Box::new(divert));
     }
 
+    /// The peers with which a call is open, in either direction.
+    #[doc(hidden)]
+    pub fn peers_with_calls(&self) -> Vec<NodeId> {
+        self.stats.open_calls().keys().copied().collect()
+    }
+
     /// The counters since the start.
     pub fn stats(&self) -> NetStats {
         self.stats.snapshot()

@@ -1,7 +1,11 @@
 //! Counters. Every limit in this crate has one, so that no drop is silent. They are relaxed atomics, because readers
 //! need only totals.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use starling_types::NodeId;
 
 /// One counter.
 #[derive(Debug, Default)]
@@ -60,9 +64,40 @@ pub(crate) struct Counters {
     pub(crate) peers_refused: Counter,
     pub(crate) commands_dropped: Counter,
     pub(crate) events_dropped: Counter,
+    /// The number of open calls with each peer that has any, in both directions.
+    open_calls: Mutex<BTreeMap<NodeId, usize>>,
+}
+
+/// Counts a call as open.
+#[derive(Debug)]
+pub(crate) struct OpenCall {
+    pub(crate) peer: NodeId,
+    pub(crate) stats: Arc<Counters>,
+}
+
+impl OpenCall {
+    pub(crate) fn new(peer: NodeId, stats: Arc<Counters>) -> Self {
+        *stats.open_calls().entry(peer).or_default() += 1;
+        Self { peer, stats }
+    }
+}
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        let mut open = self.stats.open_calls();
+        if let Some(count @ 2..) = open.remove(&self.peer) {
+            open.insert(self.peer, count - 1);
+        }
+    }
 }
 
 impl Counters {
+    pub(crate) fn open_calls(&self) -> MutexGuard<'_, BTreeMap<NodeId, usize>> {
+        self.open_calls
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) const fn class(&self, urgent: bool) -> &ClassCounters {
         if urgent { &self.urgent } else { &self.gossip }
     }

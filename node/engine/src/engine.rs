@@ -405,6 +405,12 @@ impl Engine {
         self.owner.update_reason(job)
     }
 
+    /// Sets the peers with which a call is open. Call it before [`Input::LinkUp`], which may close other links.
+    #[doc(hidden)]
+    pub fn set_calling(&mut self, peers: impl IntoIterator<Item = NodeId>) {
+        self.gossip.set_calling(peers);
+    }
+
     /// Whether a job should run on each node, but the cluster has outgrown this node's view.
     #[doc(hidden)]
     pub fn may_miss_nodes(&self, job: &Job) -> bool {

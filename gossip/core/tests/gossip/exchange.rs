@@ -345,6 +345,36 @@ fn links_in_use_are_not_closed_for_newer_ones() {
 }
 
 #[test]
+fn links_with_silent_calls_stay_up_to_four_times_the_limit() {
+    let config = GossipConfig {
+        link_limit: 12,
+        ..GossipConfig::default()
+    };
+    for_seeds(4, |seed| {
+        let mut world = World::new(seed, 70, config.clone());
+        world.run(60 * SECOND);
+        let ids = Vec::from_iter(world.nodes.iter().map(|node| node.id));
+        let mut linked_after_calling = |count: usize| {
+            for at in 1..=count {
+                world.with(at, |gossip, _, _| gossip.set_calling([ids[0]]));
+                world.with(0, |gossip, now, out| {
+                    gossip.set_calling(ids[1..=count].iter().copied());
+                    gossip.reach(now, ids[at], out);
+                });
+            }
+            world.run(120 * SECOND);
+            let gossip = &world.nodes[0].gossip;
+            ids[1..=count]
+                .iter()
+                .filter(|it| gossip.is_linked(it))
+                .count()
+        };
+        assert_eq!(linked_after_calling(30), 30, "seed {seed}");
+        assert!(linked_after_calling(69) <= 48, "seed {seed}");
+    });
+}
+
+#[test]
 fn a_large_address_book_is_not_saved_for_each_rediscovered_node() {
     for_seeds(8, |seed| {
         let mut world = World::new(seed, 40, GossipConfig::default());

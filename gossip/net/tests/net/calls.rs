@@ -175,6 +175,22 @@ async fn cancelling_a_wait_for_a_chunk_loses_nothing() {
 }
 
 #[tokio::test]
+async fn both_ends_count_a_call_as_open_until_they_drop_it() {
+    let (a, mut b) = pair().await;
+    let (mut ends, id) = (Vec::new(), b.id);
+    for _ in 0..2 {
+        let (answer, call) = tokio::join!(a.net.call(id, Vec::new()), next_call(&mut b));
+        ends.push((answer.unwrap().into_bytes(), call.reply.into_bytes()));
+    }
+    while !ends.is_empty() {
+        assert_eq!(a.net.peers_with_calls(), [b.id]);
+        assert_eq!(b.net.peers_with_calls(), [a.id]);
+        ends.pop();
+    }
+    assert!(a.net.peers_with_calls().is_empty() && b.net.peers_with_calls().is_empty());
+}
+
+#[tokio::test]
 async fn a_call_dials_on_demand() {
     let (mut a, mut b) = pair().await;
     a.net.hang_up(b.id);

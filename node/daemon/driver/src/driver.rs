@@ -340,6 +340,8 @@ impl Driver {
             NetEvent::Up { peer } => {
                 tracing::debug!(peer = %peer.short(), "linked");
                 self.parts.join.send_modify(|join| join.linked = true);
+                let calling = self.parts.links.peers_with_calls();
+                self.parts.engine.set_calling(calling);
                 Input::LinkUp(peer)
             }
             NetEvent::Down { peer } => {

@@ -215,6 +215,10 @@ impl Links {
         }
     }
 
+    pub(crate) fn peers_with_calls(&self) -> Vec<NodeId> {
+        self.net.peers_with_calls()
+    }
+
     /// See [`Net::listen_addrs`].
     pub(crate) fn listen_addrs(&self) -> Vec<String> {
         self.net.listen_addrs()
