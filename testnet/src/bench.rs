@@ -11,6 +11,7 @@ mod hq;
 mod idle;
 mod ingress;
 mod interference;
+mod large;
 mod latency;
 mod loaded;
 pub(crate) mod placement;
@@ -100,6 +101,8 @@ enum Part {
     Idle,
     /// Gossip traffic of a busy cluster of 20 nodes
     Busy,
+    /// A cluster of 100 daemons starts a service and loses five of its hosts
+    Large,
     /// Time from killing a host or an owner until its tasks run elsewhere
     Recovery,
     /// Recovery time after a network partition; requires root and iproute2
@@ -127,6 +130,7 @@ pub(crate) struct Scale {
     rate_rounds: usize,
     floor_spawns: u32,
     idle_clusters: &'static [usize],
+    large_cluster: usize,
     settle: Duration,
     window: Duration,
     recovery_clusters: &'static [usize],
@@ -148,6 +152,7 @@ impl Scale {
             rate_rounds: 5,
             floor_spawns: 2000,
             idle_clusters: &[1, 5, 20],
+            large_cluster: 100,
             settle: Duration::from_secs(10),
             window: Duration::from_secs(30),
             recovery_clusters: &[3, 5, 20],
@@ -169,6 +174,7 @@ impl Scale {
             rate_rounds: 1,
             floor_spawns: 1000,
             idle_clusters: &[1, 5],
+            large_cluster: 20,
             settle: Duration::from_secs(2),
             window: Duration::from_secs(5),
             recovery_clusters: &[3],
@@ -314,6 +320,7 @@ async fn one(part: Part, report: &mut Report, scale: &Scale) -> Result<(), Bench
             }
         }
         Part::Busy => idle::busy(report, scale, 20).await?,
+        Part::Large => large::run(report, scale).await?,
         Part::Recovery => recovery::kills(report, scale).await?,
         Part::Cut => recovery::partitions(report, scale).await?,
         Part::Outage => recovery::outages(report, scale).await?,
