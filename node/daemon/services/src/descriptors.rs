@@ -8,6 +8,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
+use rustix::net::sockopt::socket_acceptconn;
 use rustix::net::{Shutdown, shutdown};
 use starling_proxy::protocol::{Label, Role};
 use starling_wire::Transport;
@@ -67,9 +68,12 @@ impl Descriptor {
         UdpSocket::from_std(self.file.try_clone()?.into())
     }
 
-    /// Frees the port of a TCP listener before the proxy has closed its copy. This fails for other descriptors.
+    /// Frees the port of a TCP listener before the proxy has closed its copy. A UDP socket must not be shut down: it
+    /// would stay readable without a datagram, and the thread that reads it would spin.
     fn stop_listening(&self) {
-        let _ = shutdown(&self.file, Shutdown::Read);
+        if socket_acceptconn(&self.file) == Ok(true) {
+            let _ = shutdown(&self.file, Shutdown::Read);
+        }
     }
 }
 
@@ -162,8 +166,7 @@ impl Descriptors {
     ) -> io::Result<Registered> {
         let is_tcp = !matches!(label, Label::Listener(_, Transport::Udp, _));
         // A daemon that failed to start may have stopped it.
-        let listens =
-            |it: &Registered| !is_tcp || rustix::net::sockopt::socket_acceptconn(it) == Ok(true);
+        let listens = |it: &Registered| !is_tcp || socket_acceptconn(it) == Ok(true);
         match self.get(label).filter(listens) {
             Some(open) => Ok(open),
             None => Ok(self.register(label, bind()?)),
@@ -187,6 +190,26 @@ mod tests {
     use std::net::{Ipv4Addr, TcpStream};
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_dropped_udp_socket_does_not_wake_the_reader_of_its_copy() {
+        let (descriptors, any) = (
+            Descriptors::default(),
+            SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0),
+        );
+        descriptors.set_in_charge(true);
+        let label = Label::Listener(0, Transport::Udp, any);
+        let socket = descriptors
+            .listener(label, || bind(Transport::Udp, any))
+            .unwrap();
+        let copy = socket.udp().unwrap();
+        drop(socket);
+        copy.send_to(b"?", copy.local_addr().unwrap())
+            .await
+            .unwrap();
+        let ready = copy.ready(tokio::io::Interest::READABLE).await.unwrap();
+        assert!(!ready.is_read_closed());
+    }
 
     #[test]
     fn a_dropped_listener_stays_in_use_only_while_the_daemon_starts_or_stops() {
