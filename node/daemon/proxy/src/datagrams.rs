@@ -1,4 +1,4 @@
-//! The UDP proxy. Each client stays with one task for as long as its session is active.
+//! The UDP proxy. Each client stays with one task until its session is idle or the task is replaced.
 
 use std::collections::HashMap;
 use std::io;
@@ -17,12 +17,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use crate::connection::{Channel, Connection};
+use crate::endpoint::{Key, ServiceQuery};
 use crate::links::Remote;
 use crate::protocol::Open;
 use crate::router::Router;
 use crate::service::Proxy;
 use crate::tunnel::Tunnel;
-use crate::view::LocatedEndpoint;
+use crate::view::{LocatedEndpoint, View};
 
 /// Maximum size of a datagram in bytes.
 const MAX_DATAGRAM: usize = 65_535;
@@ -30,6 +31,8 @@ const MAX_DATAGRAM: usize = 65_535;
 const QUEUE: usize = 64;
 /// Idle timeout of a session with a single request, and of other sessions.
 const IDLE_TIMEOUT: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(1));
+/// Time without a response after which a session leaves a task that is not ready. A removed container causes no error.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after a receive error.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -157,6 +160,21 @@ pub(crate) async fn serve(proxy: Proxy, socket: UdpSocket) {
     }
 }
 
+/// For how long a task may leave datagrams unanswered before its sessions move to another. `None` if they stay.
+fn move_after(view: &View, task: Key, query: &ServiceQuery) -> Option<Duration> {
+    let mut ready = view.ready().iter().map(|it| &it.endpoint);
+    if ready.clone().any(|it| it.key() == task) || !ready.any(|it| query.matches(it)) {
+        return None;
+    }
+    // A task that keeps running is not ready either while its daemon reloads.
+    let is_leaving = view.reports().values().any(|it| it.leaving.contains(&task));
+    Some(if is_leaving {
+        Duration::ZERO
+    } else {
+        RESPONSE_TIMEOUT
+    })
+}
+
 /// Relays one client's session to a task until it is idle.
 async fn answer(
     proxy: &Proxy,
@@ -164,17 +182,28 @@ async fn answer(
     client: SocketAddr,
     mut asked: mpsc::Receiver<Bytes>,
 ) -> io::Result<()> {
+    let mut states = proxy.router.states.subscribe();
     let mut task: Connection<Datagrams<Remote>> = proxy.connect(None).await?;
+    let (mut limit, mut unanswered_since) = (None, None);
     let mut count = 0_usize;
     let mut until = Instant::now() + IDLE_TIMEOUT.0;
     loop {
         tokio::select! {
             Some(datagram) = asked.recv() => {
+                if states.has_changed().unwrap_or(false) {
+                    let view = Arc::clone(&states.borrow_and_update().view);
+                    limit = move_after(&view, task.counted.key, &proxy.to.query);
+                }
+                let waited = unanswered_since.get_or_insert_with(Instant::now).elapsed();
+                if limit.take_if(|limit| waited >= *limit).is_some() {
+                    (task, unanswered_since) = (proxy.connect(None).await?, None);
+                }
                 task.channel.send(datagram).await?;
                 count += 1;
             }
             datagram = task.channel.receive() => {
                 socket.send_to(&datagram?, client).await?;
+                unanswered_since = None;
             }
             () = sleep_until(until) => return Ok(()),
         }
@@ -184,5 +213,126 @@ async fn answer(
             } else {
                 IDLE_TIMEOUT.0
             };
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::daemon::Daemon;
+    use crate::endpoint::tests::endpoint;
+    use crate::endpoint::{EndpointSet, Service};
+    use crate::protocol::{Answer, Notice, Question, ServicePort, TaskAddress};
+    use crate::router::State;
+    use crate::service::Subnet;
+
+    async fn bind() -> UdpSocket {
+        UdpSocket::bind("127.0.0.1:0").await.unwrap()
+    }
+
+    /// A router whose daemon knows the addresses of these tasks, and a client of their service.
+    async fn proxy_of(tasks: [SocketAddr; 2]) -> (Arc<Router>, UdpSocket) {
+        let daemon = Arc::<Daemon>::default();
+        let router = Arc::new(Router::new(&[1; 32], Arc::clone(&daemon)).unwrap());
+        let mut notices = daemon.attach();
+        tokio::spawn(async move {
+            while let Some(Notice::Ask(number, Question::Address(key, ..))) = notices.recv().await {
+                let at = tasks[key.0.index as usize];
+                let address = TaskAddress {
+                    at,
+                    proxy_protocol: false,
+                    listener: None,
+                };
+                daemon.answer(number, Ok((Answer::Address(address), None)));
+            }
+        });
+        let to = ServicePort {
+            query: Service::Job {
+                project: "shop".into(),
+                name: "db".into(),
+            }
+            .into(),
+            port: 53,
+            subnet: Subnet {
+                address: Ipv4Addr::LOCALHOST,
+                prefix: 8,
+            },
+            is_for_machine: false,
+            task_user: None,
+        };
+        let (listener, client) = (bind().await, bind().await);
+        client
+            .connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        tokio::spawn(serve(
+            Proxy {
+                router: Arc::clone(&router),
+                to,
+            },
+            listener,
+        ));
+        (router, client)
+    }
+
+    fn report(router: &Router, ready: &[u32], leaving: &[u32]) {
+        let report = EndpointSet {
+            endpoints: ready.iter().copied().map(endpoint).collect(),
+            leaving: leaving.iter().map(|it| endpoint(*it).key()).collect(),
+            ..EndpointSet::default()
+        };
+        let view = Arc::new(View::new([(router.me, Arc::new(report))].into()));
+        router.update(State {
+            view,
+            ..State::default()
+        });
+    }
+
+    /// Sends a datagram, and returns the task that receives it.
+    async fn receiver(client: &UdpSocket, tasks: &[UdpSocket; 2], is_answered: bool) -> usize {
+        client.send(b"?").await.unwrap();
+        let (at, from) = tokio::select! {
+            from = tasks[0].peek_sender() => (0, from.unwrap()),
+            from = tasks[1].peek_sender() => (1, from.unwrap()),
+        };
+        tasks[at].recv(&mut [0]).await.unwrap();
+        if is_answered {
+            tasks[at].send_to(b"!", from).await.unwrap();
+            client.recv(&mut [0]).await.unwrap();
+        }
+        at
+    }
+
+    async fn pass(time: Duration) {
+        tokio::time::pause();
+        tokio::time::advance(time).await;
+        tokio::time::resume();
+    }
+
+    #[tokio::test]
+    async fn a_session_moves_only_from_a_task_that_is_leaving_or_is_gone_and_silent() {
+        let tasks = [bind().await, bind().await];
+        let (router, client) = proxy_of(tasks.each_ref().map(|it| it.local_addr().unwrap())).await;
+        report(&router, &[0], &[]);
+        assert_eq!(receiver(&client, &tasks, false).await, 0);
+        for (ready, leaving, is_answered, expected) in [
+            (&[0, 1][..], &[][..], false, 0),
+            (&[], &[], true, 0),
+            (&[1], &[], true, 0),
+            (&[1], &[], false, 0),
+            (&[1], &[], true, 1),
+            (&[0, 1], &[1], true, 0),
+        ] {
+            pass(RESPONSE_TIMEOUT).await;
+            report(&router, ready, leaving);
+            assert_eq!(
+                receiver(&client, &tasks, is_answered).await,
+                expected,
+                "{ready:?}"
+            );
+        }
     }
 }

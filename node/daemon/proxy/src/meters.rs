@@ -150,7 +150,7 @@ impl Meters {
 #[derive(Debug)]
 pub(crate) struct Counted {
     meters: Meters,
-    key: Key,
+    pub(crate) key: Key,
     purpose: Purpose,
 }
 
