@@ -144,9 +144,10 @@ impl Owner {
         else {
             return;
         };
+        // A placement that was saved before a restart may have ended since.
         let serving = job
             .placed()
-            .filter(|(_, task)| task.leaves_at.is_none())
+            .filter(|(_, task)| task.leaves_at.is_none() && task.is_confirmed())
             .count();
         let (least, most) = count_range(job);
         let count = u32::try_from(serving)

@@ -62,6 +62,27 @@ fn a_service_wakes_after_its_owner_is_lost_and_all_others_have_restarted() {
 }
 
 #[test]
+fn a_service_that_fell_asleep_without_its_first_owner_is_not_woken_by_its_return() {
+    for (host, delay) in (0..4).flat_map(|host| [1, 4, 30, 300].map(|it| (host, it))) {
+        let (mut world, nodes) = cluster(4, 1);
+        let mut spec = job_for(&mut world, "web", Workload::requests(APP, 0.0), sleeping());
+        spec.constraints.push(on(&format!("n{host}")));
+        let owner = nodes[1 + usize::from(host == 1)];
+        world.submit(owner, spec).unwrap();
+        world.run_for(6 * MINUTE);
+        world.request("web");
+        assert!(world.run_until(MINUTE, |world| count(world) == 1));
+        world.run_for(5 * SECOND);
+        world.kill(owner, false);
+        assert!(world.run_until(8 * MINUTE, |world| count(world) == 0));
+        world.run_for(delay * SECOND);
+        world.boot(owner);
+        world.run_for(MINUTE);
+        assert_eq!(world.load("web").starts, 2, "n{host}, after {delay} s");
+    }
+}
+
+#[test]
 fn a_job_wakes_the_service_that_it_waits_for() {
     let (mut world, nodes) = cluster(5, 1);
     serve(&mut world, nodes[1], sleeping(), 0.0);
