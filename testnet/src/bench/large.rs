@@ -1,9 +1,10 @@
 //! A large cluster of real daemons starts a service with a fixed port, and then loses several of its hosts at once.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use starling_api::{Client, RestartPolicy, TaskState};
+use starling_fleet::fleet::FleetError;
 
 use super::report::{Measure, Report};
 use super::world::{World, free_address, job, retry};
@@ -12,6 +13,8 @@ use super::{BenchError, Scale};
 const PART: &str = "a large cluster";
 /// The daemons share this machine's cores, and may have to wait for one.
 const FLAGS: [&str; 2] = ["--failure-timeout=10s", "--probe-budget=0"];
+/// The budget for gossip limits how fast many new members become known.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(crate) async fn run(report: &mut Report, scale: &Scale) -> Result<(), BenchError> {
     let nodes = scale.large_cluster;
@@ -21,8 +24,14 @@ pub(crate) async fn run(report: &mut Report, scale: &Scale) -> Result<(), BenchE
     let seconds = |since: Instant| since.elapsed().as_secs_f64();
 
     let began = Instant::now();
-    let mut world = World::with_flags(&scale.exe, nodes, &FLAGS).await?;
+    let mut world = World::with_flags(&scale.exe, 1, &FLAGS).await?;
+    for _ in 1..nodes {
+        world.fleet.add().await?;
+    }
     add("until all have joined in turn", "s", seconds(began));
+    let began = Instant::now();
+    agreed(&world, nodes).await?;
+    add("then until each knows all others", "s", seconds(began));
     tokio::time::sleep(scale.settle).await;
     let (before, began) = (world.usage(), Instant::now());
     tokio::time::sleep(scale.window).await;
@@ -63,13 +72,24 @@ pub(crate) async fn run(report: &mut Report, scale: &Scale) -> Result<(), BenchE
     hosts(&client, &id, &victims).await?;
     let what = format!("{lost} hosts are killed: until all replicas run");
     add(&what, "s", seconds(began));
-    world.fleet.formed(nodes - lost).await?;
+    agreed(&world, nodes - lost).await?;
     add(
         "until all survivors agree on the members",
         "s",
         seconds(began),
     );
     Ok(())
+}
+
+/// Waits until each daemon sees `count` alive.
+async fn agreed(world: &World, count: usize) -> Result<(), BenchError> {
+    let deadline = Instant::now() + AGREEMENT_TIMEOUT;
+    loop {
+        match world.fleet.formed(count).await {
+            Err(FleetError::Daemon { .. }) if Instant::now() < deadline => {}
+            result => return Ok(result?),
+        }
+    }
 }
 
 /// Waits until all tasks of a job run on other nodes than the `lost` ones, and returns the names of their nodes.

@@ -91,18 +91,14 @@ pub(super) async fn name_source(
     source: SocketAddr,
 ) -> Result<SocketAddr, BenchError> {
     let file = world.dir().join("address").display().to_string();
+    // The address depends on the name, and another cluster may run on this machine.
+    let name = format!("source{}", source.port());
     let mut server = job(1, ["sleep", "1000"]);
-    (server.name, server.expose) = (Some("source".to_owned()), vec![source.port()]);
-    let mut client = job(
-        1,
-        [
-            "sh",
-            "-c",
-            "echo $STARLING_SERVICE_SOURCE >\"$0\"; exec sleep 1000",
-            &file,
-        ],
-    );
-    client.services = vec!["source".to_owned()];
+    (server.name, server.expose) = (Some(name.clone()), vec![source.port()]);
+    let variable = format!("STARLING_SERVICE_{}", name.to_uppercase());
+    let script = format!("echo ${variable} >\"$0\"; exec sleep 1000");
+    let mut client = job(1, ["sh", "-c", &script, &file]);
+    client.services = vec![name];
     for (mut request, member) in [server, client].into_iter().zip(world.members()) {
         request.constraints = vec![format!("name={}", member.name)];
         member.client.submit(&request).await?;
