@@ -159,6 +159,8 @@ async fn an_image_is_pulled_once_survives_the_loss_of_its_source_and_is_evicted_
     let at: usize = holder.name.trim_start_matches("node-").parse().unwrap();
     world.fleet.kill(at, false);
     drop(output);
+    let has = |image: &LargeImage| second.docker(&["image", "inspect", &image.0]).is_ok();
+    until_true("the image has arrived", SOON, || has(&image)).await;
     let job = world.first_job(3).await;
     crate::world::all_succeeded_once(&world.over(3, &job).await, 12);
     let loads = [
@@ -173,7 +175,6 @@ async fn an_image_is_pulled_once_survives_the_loss_of_its_source_and_is_evicted_
     let loads = second.docker(&loads).unwrap();
     assert_eq!(loads.lines().count(), 1, "{loads}");
     // The next image does not fit into the cache beside the first.
-    let has = |image: &LargeImage| second.docker(&["image", "inspect", &image.0]).is_ok();
     assert!(has(&image));
     until_true("its containers are gone", SOON, || {
         second.docker(&["ps", "-aq"]).unwrap().is_empty()
