@@ -83,6 +83,8 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let upgrade = upgrade.filter(|it| it.to_str().is_ok() && !words(it).any(is_http));
     let upgrade = upgrade.cloned();
     let named = headers.get_all(CONNECTION).iter().flat_map(words);
+    // Most messages name this one, which is among the fixed ones anyway. Parsing it would allocate.
+    let named = named.filter(|name| *name != "keep-alive");
     let named = named.filter_map(|name| name.parse::<HeaderName>().ok());
     // Removing `Host` or `Content-Length` would let a client make the task misread the request.
     let named = named.filter(|name| *name != HOST && *name != "content-length");
@@ -168,7 +170,9 @@ pub(crate) fn for_task(
         join_cookies(headers);
     }
     let origin = set_forwarding_headers(headers, host, client, trusted_proxies);
-    replace(headers, HOST, host);
+    if !headers.get_all(HOST).iter().eq([host]) {
+        replace(headers, HOST, host);
+    }
     request.version = Version::HTTP_11;
     origin
 }
@@ -198,18 +202,21 @@ fn set_forwarding_headers(
             name.starts_with(FORWARDED_BY) || ["forwarded", "x-real-ip"].contains(&name);
         is_reserved && !(is_proxy && sent == name)
     });
-    let hops = headers.get_all(FORWARDED_FOR).iter().flat_map(words);
-    let hops: Vec<String> = hops.map(str::to_owned).chain([peer.to_string()]).collect();
     // Each proxy appends its peer, so the entries before the last untrusted one may be forged.
-    let mut address = None;
-    for hop in hops.iter().rev() {
-        let with_port = || hop.parse::<SocketAddr>().ok().map(|it| it.ip());
-        address = hop.parse().ok().or_else(with_port);
-        if !address.is_some_and(is_trusted) {
-            break;
+    let (mut address, mut hops) = (Some(peer), peer.to_string());
+    if is_proxy {
+        let mut earlier = Vec::from_iter(headers.get_all(FORWARDED_FOR).iter().flat_map(words));
+        for hop in earlier.iter().rev() {
+            let with_port = || hop.parse::<SocketAddr>().ok().map(|it| it.ip());
+            address = hop.parse().ok().or_else(with_port);
+            if !address.is_some_and(is_trusted) {
+                break;
+            }
         }
+        earlier.push(&hops);
+        hops = earlier.join(", ");
     }
-    replace(headers, FORWARDED_FOR, &hops.join(", "));
+    replace(headers, FORWARDED_FOR, &hops);
     let scheme = headers
         .get_all(FORWARDED_PROTO)
         .iter()

@@ -28,6 +28,9 @@ fn decode(path: &str, select: impl Fn(u8) -> bool) -> Option<String> {
 
 /// Decodes unreserved characters and removes dot segments (RFC 3986, 6.2.2). `None` if the path is invalid.
 pub(crate) fn normalize(path: &str) -> Option<String> {
+    if path.starts_with('/') && !path.contains('%') && !path.contains("/.") {
+        return Some(path.to_owned());
+    }
     let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     let decoded = decode(path.strip_prefix('/')?, is_unreserved)?;
     let mut segments = Vec::new();

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::body::Body;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::service::service_fn;
@@ -188,12 +189,19 @@ impl<S: Site> Server<S> {
             client.is_http2.notified().await;
             self.draining.cancelled().await;
         };
+        // The set polls its future only when that was woken, instead of after each read of the connection.
+        let mut shutdown = FuturesUnordered::from_iter([async {
+            tokio::select! {
+                biased;
+                () = goes_away => false,
+                () = self.closing.cancelled() => false,
+                () = client.idle() => true,
+            }
+        }]);
         let is_idle = tokio::select! {
             biased;
             ended = &mut connection => return ended.map_err(io::Error::other),
-            () = goes_away => false,
-            () = self.closing.cancelled() => false,
-            () = client.idle() => true,
+            Some(is_idle) = shutdown.next() => is_idle,
         };
         connection.as_mut().graceful_shutdown();
         if is_idle {

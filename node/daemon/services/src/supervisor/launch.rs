@@ -29,6 +29,11 @@ const SOCKET: (&str, &str) = ("proxy-", ".sock");
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time for a killed proxy to release its ports, in steps.
 const EXIT_TIMEOUT: (u32, Duration) = (100, Duration::from_millis(20));
+/// Settings of glibc's allocator. By default it caches seven blocks of each size, fewer than concurrent requests free.
+const ALLOCATOR: (&str, &str) = (
+    "GLIBC_TUNABLES",
+    "glibc.malloc.tcache_count=256:glibc.malloc.mxfast=0",
+);
 
 /// A connection to a proxy.
 pub(super) struct Attached {
@@ -130,6 +135,9 @@ pub(super) async fn start(dir: &Path, descriptors: &Descriptors) -> io::Result<A
             .stdin(OwnedFd::from(listener))
             .stdout(Stdio::null())
             .stderr(Stdio::null());
+        if std::env::var_os(ALLOCATOR.0).is_none() {
+            command.env(ALLOCATOR.0, ALLOCATOR.1);
+        }
         command.spawn()
     };
     let pid = spawn()
