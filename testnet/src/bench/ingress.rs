@@ -21,7 +21,9 @@ use super::{BenchError, Scale};
 const PART: &str = "HTTP requests through a proxy";
 /// Number of concurrent keep-alive connections.
 const CLIENTS: usize = 32;
-const DURATION: Duration = Duration::from_secs(2);
+/// A machine's speed drifts, so the rounds are shorter and more numerous than those of other benchmarks.
+const DURATION: Duration = Duration::from_secs(1);
+const MORE_ROUNDS: usize = 3;
 const BODY: &str = "hello.";
 /// The name of the task on each node.
 const HOSTS: [&str; 2] = ["near.test", "far.test"];
@@ -106,7 +108,8 @@ pub(crate) async fn run(report: &mut Report, scale: &Scale) -> Result<(), BenchE
     }
 
     let (mut proxies, mut rivals) = (Vec::new(), Vec::new());
-    for name in ["nginx", "traefik", "caddy"] {
+    // The closest rival runs just before the ingress.
+    for name in ["traefik", "caddy", "nginx"] {
         if find_program(name).is_none() {
             report.skip(format!("{name}: skipped (it is not installed)"));
             continue;
@@ -136,7 +139,7 @@ pub(crate) async fn run(report: &mut Report, scale: &Scale) -> Result<(), BenchE
         (METHODS[0], HOSTS[1]),
         world.pids(),
     ));
-    for _ in 0..scale.rate_rounds {
+    for _ in 0..MORE_ROUNDS * scale.rate_rounds {
         for proxy in &mut proxies {
             proxy
                 .measure()
