@@ -79,13 +79,13 @@ impl Liveness {
         self.partitions.back(node, now);
     }
 
-    /// A node was marked dead, or has `left` the cluster.
-    fn on_gone(&mut self, node: NodeId, left: bool, now: Time) {
+    /// A node was marked dead, or has `left` the cluster. `is_cut_off` is whether no other node responds either.
+    fn on_gone(&mut self, node: NodeId, left: bool, is_cut_off: bool, now: Time) {
         if left {
             self.partitions.back(node, now);
         } else {
             self.partitions.lost(node, now);
-            self.losses.lost(node, now);
+            self.losses.lost(node, is_cut_off, now);
         }
     }
 
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn a_returning_node_ends_its_absence_and_its_partition() {
         let mut liveness = Liveness::default();
-        liveness.on_gone(A, false, at(1));
+        liveness.on_gone(A, false, false, at(1));
         liveness.wait_for(A, at(1));
         assert_eq!(liveness.absent_nodes(), [A]);
         liveness.on_alive(A, at(5));

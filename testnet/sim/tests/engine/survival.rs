@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::common::{all_succeeded, finished, starts};
+use crate::common::{all_succeeded, finished, plain_service, running, starts};
 use starling_engine::{EventKind, Input, JobState};
 use starling_placement::Resources;
 use starling_sim::sim::{Options, World};
@@ -198,6 +198,27 @@ fn a_flapping_link_does_not_restart_tasks_every_time() {
         assert!(most <= 4, "seed {seed}: a task was started {most} times");
         assert!(world.run_until(30 * SECOND, World::has_converged));
         assert_eq!(world.violations(), [] as [String; 0]);
+    }
+}
+
+#[test]
+fn a_flapping_owner_does_not_delay_the_failover_of_another_node() {
+    for seed in 0..5 {
+        let mut world = formed(seed, Options::new(3));
+        let nodes = world.nodes();
+        let job = world.submit(nodes[0], plain_service(3)).unwrap();
+        world.run_for(10 * SECOND);
+        for _ in 0..6 {
+            world.cut(&nodes[..1], &nodes[1..]);
+            world.run_for(4 * SECOND);
+            world.heal();
+            world.run_for(8 * SECOND);
+        }
+        let hosts = running(&world, job);
+        world.lose(*hosts.iter().find(|it| **it != nodes[0]).unwrap());
+        let all_run = |world: &World| running(world, job).len() == 3;
+        assert!(!all_run(&world), "seed {seed}");
+        assert!(world.run_until(9 * SECOND, all_run), "seed {seed}");
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_gossip::MemberState;
 use starling_units::Backoff;
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::{Epoch, NodeId, TaskId, Time};
@@ -25,19 +26,21 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// Maximum number of nodes whose losses are counted.
 const MAX_LOSSES: usize = 1_024;
 
-/// Recent losses per node, so that a flapping link does not restart the tasks behind it every time.
+/// Recent losses per node, so that a flapping link does not restart the tasks behind it every time. Those
+/// during which this node was cut off from all others are counted apart, because they say nothing about the lost node.
 #[derive(Debug, Default)]
-pub(super) struct Losses(BTreeMap<NodeId, (u32, Time)>);
+pub(super) struct Losses(BTreeMap<(NodeId, bool), (u32, Time)>);
 
 impl Losses {
-    pub(super) fn lost(&mut self, node: NodeId, now: Time) {
+    pub(super) fn lost(&mut self, node: NodeId, is_cut_off: bool, now: Time) {
+        let key = (node, is_cut_off);
         if self.0.len() >= MAX_LOSSES {
             self.0.retain(|_, (_, last)| *last + LOSS_WINDOW > now);
         }
-        if self.0.len() >= MAX_LOSSES && !self.0.contains_key(&node) {
+        if self.0.len() >= MAX_LOSSES && !self.0.contains_key(&key) {
             return;
         }
-        let (count, last) = self.0.entry(node).or_insert((0, now));
+        let (count, last) = self.0.entry(key).or_insert((0, now));
         if *last + LOSS_WINDOW <= now {
             *count = 0;
         }
@@ -46,7 +49,8 @@ impl Losses {
 
     /// Minimum wait for a lost node before its tasks are rescheduled.
     pub(super) fn grace_period(&self, node: &NodeId, now: Time) -> Duration {
-        let known = self.0.get(node);
+        let kinds = self.0.range((*node, false)..=(*node, true));
+        let known = kinds.map(|it| it.1).max_by_key(|(_, last)| *last);
         let Some((count, _)) = known.filter(|(_, last)| *last + LOSS_WINDOW > now) else {
             return Duration::ZERO;
         };
@@ -102,7 +106,9 @@ impl Owner {
 
     /// Records in the partition log that a node is unreachable or has left.
     pub(crate) fn note_gone(&mut self, node: NodeId, left: bool, ctx: &Ctx<'_>) {
-        self.liveness.on_gone(node, left, ctx.now);
+        let mut members = ctx.gossip.members();
+        let is_cut_off = !members.any(|it| it.node != ctx.me && it.state == MemberState::Alive);
+        self.liveness.on_gone(node, left, is_cut_off, ctx.now);
         // The next audit saves the log.
         self.ensure_audit(ctx);
     }
@@ -158,12 +164,12 @@ mod tests {
         let mut waits = Vec::new();
         for _ in 0..7 {
             now = now + Duration::from_secs(4);
-            losses.lost(node, now);
+            losses.lost(node, false, now);
             waits.push(losses.grace_period(&node, now).as_secs());
         }
         assert_eq!(waits, [0, 0, 10, 20, 40, 60, 60]);
         now = now + LOSS_WINDOW;
-        losses.lost(node, now);
+        losses.lost(node, false, now);
         assert_eq!(losses.grace_period(&node, now), Duration::ZERO);
     }
 }
