@@ -27,7 +27,7 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(60);
 const MAX_LOSSES: usize = 1_024;
 
 /// Recent losses per node, so that a flapping link does not restart the tasks behind it every time. Those
-/// during which this node was cut off from all others are counted apart, because they say nothing about the lost node.
+/// during which this node was cut off from all others are counted apart, because the lost node is not their cause.
 #[derive(Debug, Default)]
 pub(super) struct Losses(BTreeMap<(NodeId, bool), (u32, Time)>);
 
