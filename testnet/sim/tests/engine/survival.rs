@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::acting_owner::acting_job;
 use crate::common::{all_succeeded, finished, plain_service, running, starts};
 use starling_engine::{EventKind, Input, JobState};
 use starling_placement::Resources;
 use starling_sim::sim::{Options, World};
-use starling_wire::{JobSpec, NodeId, Restart};
+use starling_wire::jobs::JobMessage;
+use starling_wire::{JobSpec, Message, NodeId, Restart};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -219,6 +221,30 @@ fn a_flapping_owner_does_not_delay_the_failover_of_another_node() {
         let all_run = |world: &World| running(world, job).len() == 3;
         assert!(!all_run(&world), "seed {seed}");
         assert!(world.run_until(9 * SECOND, all_run), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_claim_that_overtakes_the_report_of_a_healthy_task_does_not_restart_it() {
+    for (seed, size) in (0..8).zip([2, 3, 4, 5].into_iter().cycle()) {
+        let mut world = formed(seed, Options::new(size));
+        let nodes = world.nodes();
+        let mut pinned = plain_service(2);
+        pinned.constraints.push("name=n1".parse().unwrap());
+        let job = world.submit(nodes[0], pinned).unwrap();
+        world.run_for(10 * SECOND);
+        world.cut(&nodes[..1], &nodes[1..]);
+        world.run_for(14 * SECOND);
+        world.loses = Some(Box::new(|_, _, message| {
+            matches!(message, Message::Jobs(JobMessage::Reports { .. }))
+        }));
+        world.heal();
+        assert!(world.run_until(30 * SECOND, World::is_formed));
+        world.run_for(5 * SECOND);
+        world.loses = None;
+        world.run_for(20 * SECOND);
+        assert_eq!(starts(&world, job), [1, 1], "seed {seed}");
+        assert_eq!(acting_job(&world, job).unwrap().counts.running, 2);
     }
 }
 

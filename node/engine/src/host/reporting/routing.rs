@@ -195,7 +195,7 @@ impl Host {
     }
 
     /// Reports an allocation even if its owner has acknowledged it.
-    fn force_report(&mut self, task: TaskId) {
+    pub(in crate::host) fn force_report(&mut self, task: TaskId) {
         if let Some(held) = self.held.get_mut(&task) {
             held.delivery.invalidate();
             if *held.stage() != Stage::Starting {

@@ -192,6 +192,11 @@ impl Host {
                 // The claim may be for its replacement, from an owner that has not seen the drain yet.
                 return Err(Refusal::Draining);
             }
+            if *held.stage() == Stage::Running {
+                // After a partition, a claim can overtake the report. The owner then adopts or halts the instance.
+                self.force_report(task);
+                return Err(Refusal::Stale);
+            }
             // An older instance is still here. It is stopped, and the new one is placed elsewhere.
             if !held.is_finished() {
                 self.stop(task, Outcome::Evicted, ctx);
