@@ -154,6 +154,10 @@ pub struct SizingReplica {
     /// The controller's state.
     #[serde(rename = "c")]
     pub calibration: Calibration,
+    /// The index and number of moves of each task in the same replica that has moved. Any job may have them, because
+    /// `TaskReplica` cannot gain a field.
+    #[serde(rename = "m", skip_serializing_if = "Vec::is_empty")]
+    pub moves: Vec<(u32, u32)>,
 }
 
 /// A message about sizing.

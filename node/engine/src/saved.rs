@@ -404,7 +404,7 @@ pub(crate) fn forget_job(job: &Job) -> impl Iterator<Item = Save> {
     let tasks = (0..job.len())
         .filter(|&index| {
             job.task(index)
-                .is_some_and(|task| task.epoch != 0 || task.state.is_over())
+                .is_some_and(|task| task.epoch != 0 || task.has_replicated_state())
         })
         .map(move |index| remove(task_key(b"t/", TaskId { job: id, index })))
         .collect::<Vec<_>>();

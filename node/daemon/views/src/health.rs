@@ -252,7 +252,9 @@ impl<'a> Tasks<'a> {
 
     /// Whether a missing replica was rescheduled, so that its clients notice the time that it takes to start.
     fn has_lost_replica(self) -> bool {
-        !self.job.spec.sizing.may_sleep() && self.missing().any(|(_, task)| task.moves > 0)
+        // A new acting owner knows of earlier moves before the hosts have reported.
+        let has_moved = |(_, task): (_, &Task)| task.moves > 0 && task.epoch > 0;
+        !self.job.spec.sizing.may_sleep() && self.missing().any(has_moved)
     }
 
     fn impaired(self, ready: u32) -> JobCondition {

@@ -175,7 +175,7 @@ fn is_unused(job: &Job, task: &Task) -> bool {
 
 /// A job's state and task counts.
 pub fn summary(engine: &Engine, job: &Job, dates: Dates) -> JobSummary {
-    let retries = |task: &Task| task.moves + task.attempts.saturating_sub(1);
+    let retries = |task: &Task| task.moves.saturating_add(task.attempts.saturating_sub(1));
     let unused = |task: &Task| u32::from(is_unused(job, task));
     let counts = presence::counts(engine, job);
     let mut summary = JobSummary {
@@ -192,7 +192,7 @@ pub fn summary(engine: &Engine, job: &Job, dates: Dates) -> JobSummary {
         succeeded: job.counts.succeeded,
         failed: job.counts.failed,
         stopped: (job.counts.stopped).saturating_sub(job.tasks.iter().map(unused).sum()),
-        retries: job.tasks.iter().map(retries).sum(),
+        retries: job.tasks.iter().map(retries).fold(0, u32::saturating_add),
         schedule: schedule(engine, job),
         run_of: runs::run_of(&job.spec),
         update: updates::view(engine, job),

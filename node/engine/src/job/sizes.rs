@@ -133,6 +133,7 @@ impl Job {
                 settings: sizing.changed.map(|_| sizing.clone()),
                 slots: self.len(),
                 calibration: self.sizes.calibration,
+                moves: Vec::new(),
             })
         })
     }

@@ -179,6 +179,12 @@ impl Deref for Task {
 }
 
 impl Task {
+    /// Whether the part that owners replicate differs from that of a new task.
+    pub(crate) fn has_replicated_state(&self) -> bool {
+        let has_run = self.attempts > 0 || self.moves > 0 || self.generation() > 0;
+        has_run || self.halting || self.state.is_over()
+    }
+
     pub(crate) fn new() -> Self {
         Self {
             state: TaskState::Pending,

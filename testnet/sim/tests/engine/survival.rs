@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::acting_owner::acting_job;
 use crate::common::{all_succeeded, finished, plain_service, running, starts};
-use starling_engine::{EventKind, Input, JobState};
+use starling_engine::{Command, EventKind, Input, JobState};
 use starling_placement::Resources;
 use starling_sim::sim::{Options, World};
 use starling_wire::jobs::JobMessage;
@@ -245,6 +245,25 @@ fn a_claim_that_overtakes_the_report_of_a_healthy_task_does_not_restart_it() {
         world.run_for(20 * SECOND);
         assert_eq!(starts(&world, job), [1, 1], "seed {seed}");
         assert_eq!(acting_job(&world, job).unwrap().counts.running, 2);
+    }
+}
+
+#[test]
+fn every_owner_counts_the_tasks_that_a_drain_has_moved() {
+    for (seed, drained) in (0..8).zip([1, 0].into_iter().cycle()) {
+        let mut world = formed(seed, Options::new(4));
+        let nodes = world.nodes();
+        let job = world.submit(nodes[0], spec(16, 100_000, 1_000)).unwrap();
+        world.run_for(5 * SECOND);
+        let deadline = Some(SECOND * u32::from(seed < 4));
+        world.command(nodes[drained], Command::Drain { on: true, deadline });
+        world.run_for(300 * SECOND);
+        assert_eq!(starts(&world, job).iter().sum::<usize>(), 20, "seed {seed}");
+        for owner in &acting_job(&world, job).unwrap().owners {
+            let tasks = &world.job(*owner, job).unwrap().tasks;
+            let moves: u32 = tasks.iter().map(|task| task.moves).sum();
+            assert_eq!(moves, 4, "seed {seed}");
+        }
     }
 }
 

@@ -63,6 +63,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
             knee: 1_000_000,
             cost_us: 21_000,
         },
+        moves: Vec::new(),
     };
     let items = vec![JobReplica {
         sizing: Some(Box::new(replica)),

@@ -325,8 +325,15 @@ impl TaskMut<'_> {
 impl TaskMut<'_> {
     /// Gives up the placement on `node` without using an attempt. Later reports with its epoch no longer match.
     pub(crate) fn release_placement(&mut self, node: NodeId, reason: String, now: Time) {
-        self.task.moves += 1;
+        self.task.moves = self.moves.saturating_add(1);
         self.retire_placement(node, reason, now);
+    }
+
+    /// Takes over a greater number of moves that another owner has recorded. Returns whether it was greater.
+    pub(crate) fn merge_moves(&mut self, moves: u32) -> bool {
+        let before = self.moves;
+        self.task.moves = before.max(moves);
+        moves > before
     }
 
     /// Ends the placement on `node` without counting that as a move.
@@ -338,7 +345,7 @@ impl TaskMut<'_> {
 
     /// Gives up the placement on an unreachable `node`. It is accepted again if it returns.
     pub(crate) fn abandon_placement(&mut self, node: NodeId, reason: String, now: Time) {
-        self.task.moves += 1;
+        self.task.moves = self.moves.saturating_add(1);
         self.remember_orphan(node, self.epoch);
         self.add_history(now, node, reason);
     }

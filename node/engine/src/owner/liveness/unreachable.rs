@@ -133,6 +133,7 @@ impl Owner {
         task.abandon_placement(node, detail.clone(), ctx.now);
         emit(ctx, EventKind::TaskDisplaced, id, Some(node), detail);
         self.liveness.partitions_mut().displaced(node, id);
+        self.replicate_task(id, ctx.me);
         self.reschedule(id, Duration::ZERO, ctx);
     }
 

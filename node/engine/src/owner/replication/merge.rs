@@ -244,10 +244,12 @@ impl Owner {
         if stops {
             self.confirm_with(from, id, ctx);
         }
-        let merged = self.merge_tasks(from, id, copy.tasks, ctx);
+        let mut merged = self.merge_tasks(from, id, copy.tasks, ctx);
         let Some(job) = self.jobs.get_mut(&id) else {
             return violated!("{id} was deleted during a merge");
         };
+        let moves = copy.sizing.map(|it| it.moves).unwrap_or_default();
+        merged.changed.extend(merge_moves(job, moves, ctx));
         if job.generation > generation {
             ctx.fx.saves.push(saved::save_job(job));
         }
@@ -392,6 +394,21 @@ impl Owner {
         }
         self.send_halts(id, ctx);
     }
+}
+
+/// Merges the numbers of moves of a replica. Returns the tasks that changed.
+fn merge_moves(job: &mut Job, moves: Vec<(u32, u32)>, ctx: &mut Ctx<'_>) -> Vec<u32> {
+    let mut changed = Vec::new();
+    for (index, moves) in moves {
+        let id = job.task_id(index);
+        if let Some(mut task) = job.task_mut(index)
+            && task.merge_moves(moves)
+        {
+            ctx.fx.saves.push(saved::save_task(id, &task).lazy());
+            changed.push(index);
+        }
+    }
+    changed
 }
 
 /// Whether both own a job and `one` is to act before `other`.

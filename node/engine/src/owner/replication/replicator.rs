@@ -69,9 +69,7 @@ impl Replicator {
     pub(super) fn all(&mut self, peer: NodeId, job: &Job, head: bool) -> bool {
         let tasks: BTreeSet<u32> = (0..)
             .zip(&job.tasks)
-            .filter(|(_, task)| {
-                task.state.is_over() || task.halting || task.attempts > 0 || task.generation() > 0
-            })
+            .filter(|(_, task)| task.has_replicated_state())
             .map(|(index, _)| index)
             .collect();
         if !head && tasks.is_empty() {
@@ -241,6 +239,15 @@ pub(super) fn job_copy(
     tasks: Vec<TaskReplica>,
     whole: bool,
 ) -> JobReplica {
+    let mut sizing = job.sizing_replica();
+    for &TaskReplica { index, .. } in &tasks {
+        if let Some(task) = job.task(index).filter(|task| task.moves > 0) {
+            sizing
+                .get_or_insert_default()
+                .moves
+                .push((index, task.moves));
+        }
+    }
     JobReplica {
         job: job.id,
         term: job.term,
@@ -261,7 +268,7 @@ pub(super) fn job_copy(
         generation: job.generation,
         update: job.update,
         scale: job.scale,
-        sizing: job.sizing_replica(),
+        sizing,
     }
 }
 

@@ -350,6 +350,7 @@ impl Owner {
         }
         let detail = format!("{reason}; it runs until its replacement is ready");
         emit(ctx, EventKind::TaskDisplaced, id, Some(entry.node), detail);
+        self.replicate_task(id, ctx.me);
         self.reschedule(id, Duration::ZERO, ctx);
         self.add_move(id, entry, ctx);
     }

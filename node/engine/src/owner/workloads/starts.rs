@@ -58,6 +58,7 @@ impl Owner {
         task.release_placement(from, outcome.to_string(), ctx.now);
         let detail = outcome.to_string();
         emit(ctx, EventKind::TaskDisplaced, id, Some(from), detail);
+        self.replicate_task(id, ctx.me);
         self.reschedule(id, REFUSAL_DELAY, ctx);
         true
     }

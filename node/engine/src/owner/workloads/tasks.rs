@@ -160,6 +160,7 @@ impl Owner {
         if matches!(outcome, Outcome::Moved(_)) {
             job.note_moved_off(from, ctx.now);
         }
+        self.replicate_task(id, ctx.me);
         self.reschedule(id, pause, ctx);
     }
 
