@@ -268,6 +268,36 @@ fn every_owner_counts_the_tasks_that_a_drain_has_moved() {
 }
 
 #[test]
+fn a_host_that_reloads_after_a_handover_keeps_its_tasks() {
+    for seed in 0..8 {
+        let mut world = formed(seed, Options::new(4));
+        let nodes = world.nodes();
+        let job = world.submit(nodes[0], spec(16, 100_000, 1_000)).unwrap();
+        world.run_for(5 * SECOND);
+        world.command(
+            nodes[0],
+            Command::Drain {
+                on: true,
+                deadline: None,
+            },
+        );
+        // A host has either not yet stored the new owners, or the former owner has forgotten them in its own reload.
+        let (pause, reloaded) = match seed % 2 {
+            0 => (SECOND / 20, &nodes[1..]),
+            _ => (10 * SECOND, &nodes[..]),
+        };
+        world.run_for(pause);
+        for node in reloaded {
+            world.kill(*node, false);
+            world.boot(*node);
+            world.run_for(5 * SECOND);
+        }
+        world.run_for(300 * SECOND);
+        assert_eq!(starts(&world, job), [1; 16], "seed {seed}");
+    }
+}
+
+#[test]
 fn a_node_whose_disk_fails_takes_no_tasks_and_hands_its_jobs_over() {
     for seed in 0..10 {
         let mut world = formed(seed, Options::new(4));

@@ -80,7 +80,15 @@ impl Host {
         self.workloads.started = ctx.now;
         self.drain.restore(draining, drain_deadline, ctx.now);
         let (placements, found) = known_placements(rows, &specs, executor, ctx);
-        for (task, (row, held)) in placements {
+        for (task, (mut row, held)) in placements {
+            // An owner that has handed the job over has no record of it, and would halt the task.
+            if let Some(first) = row
+                .owners
+                .first()
+                .filter(|_| !row.owners.contains(&row.owner))
+            {
+                row.owner = *first;
+            }
             let stage = Stage::restored(held);
             if held.is_none() {
                 self.workloads

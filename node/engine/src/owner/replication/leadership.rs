@@ -506,6 +506,12 @@ impl Owner {
         self.announce_to(host, jobs.iter().copied(), ctx);
     }
 
+    /// Whether this node has handed a job over to an owner that is alive.
+    pub(in crate::owner) fn has_live_heir(&self, job: JobId, ctx: &Ctx<'_>) -> bool {
+        let actor = self.replication.moved(job).and_then(|it| it.actor);
+        actor.is_some_and(|it| it != ctx.me && ctx.is_alive(&it))
+    }
+
     /// Sends the new owners of a job that this node no longer owns to a host that still reports here.
     pub(in crate::owner) fn redirect_moved(&self, host: NodeId, job: JobId, ctx: &mut Ctx<'_>) {
         if let Some(moved) = self.replication.moved(job)

@@ -40,8 +40,11 @@ impl Owner {
         for report in items.into_iter().take(MAX_TASKS) {
             let (task, epoch, known) = (report.task, report.epoch, report.noted);
             match self.jobs.get(&task.job) {
-                // The acting owner is gone: another owner may have the record, and copy it here.
-                None if heir && !self.replication.has_tombstone(task.job) => {
+                // The acting owner is gone: another owner may have the record, and copy it here. Or the host has missed
+                // a handover.
+                None if (heir || self.has_live_heir(task.job, ctx))
+                    && !self.replication.has_tombstone(task.job) =>
+                {
                     unknown.insert(task.job);
                     continue;
                 }
