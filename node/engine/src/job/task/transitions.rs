@@ -329,6 +329,17 @@ impl TaskMut<'_> {
         self.retire_placement(node, reason, now);
     }
 
+    /// Counts a placement that was evicted during a handover, before this owner knew of it. Returns whether it is new.
+    pub(crate) fn count_unseen_move(&mut self, epoch: Epoch) -> bool {
+        let is_new =
+            self.state == TaskState::Pending && epoch > self.epoch.max(self.highest_epoch());
+        if is_new {
+            self.task.fencing.highest_epoch = epoch;
+            self.task.moves = self.moves.saturating_add(1);
+        }
+        is_new
+    }
+
     /// Takes over a greater number of moves that another owner has recorded. Returns whether it was greater.
     pub(crate) fn merge_moves(&mut self, moves: u32) -> bool {
         let before = self.moves;

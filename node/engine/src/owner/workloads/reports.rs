@@ -14,6 +14,7 @@ use crate::owner::Owner;
 use crate::owner::events::emit;
 use crate::owner::liveness::duplicates::{policy, wins};
 use crate::owner::liveness::reopen::ends_task;
+use crate::saved;
 
 /// An owner's answer to one report of a host.
 pub(in crate::owner) enum Note {
@@ -267,6 +268,10 @@ impl Owner {
             (is_here && is_placed) || (!is_obsolete && counts(&spec, &task, epoch, &outcome));
         if !ends_task {
             task.forget_orphan(from, epoch);
+            if outcome == Outcome::Evicted && task.count_unseen_move(epoch) {
+                ctx.fx.saves.push(saved::save_task(id, &task).lazy());
+                self.replicate_task(id, ctx.me);
+            }
             return Note::Noted(true);
         }
         self.take_over(from, id, epoch, None, ctx);
