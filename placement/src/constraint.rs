@@ -94,6 +94,9 @@ impl Constraint {
 
     /// Whether a node with these labels meets the constraint.
     pub fn met_by(&self, labels: &BTreeMap<String, String>) -> bool {
+        if let Some(address) = crate::subnet::required(self) {
+            return crate::subnet::can_hold(labels, address);
+        }
         let value = labels.get(&self.key);
         if let Some((_, least)) = crate::items::required(self) {
             return value.and_then(|count| count.parse::<u32>().ok()) >= Some(least);

@@ -122,6 +122,11 @@ fn explain_implicit_constraint(constraint: &Constraint) -> Option<String> {
     if *constraint == Constraint::runs_vms() {
         return Some("node cannot run virtual machines: QEMU was not found; install it".to_owned());
     }
+    if let Some(address) = crate::subnet::required(constraint) {
+        return Some(format!(
+            "node cannot hold the address {address}: it is in another subnet, or its daemon is not root or too old"
+        ));
+    }
     let mut all = Capability::ALL.iter();
     let missing = all.find(|capability| capability.constraint() == *constraint)?;
     Some(format!(

@@ -40,6 +40,8 @@ pub mod sample;
 pub mod select;
 pub mod site;
 pub mod sizing;
+#[doc(hidden)]
+pub mod subnet;
 
 pub use admit::{Admission, HostState, Neighbour, Rejection, admit};
 pub use capability::Capability;

@@ -195,11 +195,20 @@ pub(crate) fn node_of(peer: &PeerId) -> Option<NodeId> {
     Some(NodeId(key.try_into().ok()?))
 }
 
+/// The length of the common prefix of two addresses of one family.
+fn common_bits(own: IpAddr, ip: IpAddr) -> Option<u32> {
+    match (own, ip) {
+        (IpAddr::V4(a), IpAddr::V4(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
+        (IpAddr::V6(a), IpAddr::V6(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
+        _ => None,
+    }
+}
+
 /// A snapshot of this machine's network interfaces.
 #[derive(Default)]
 pub(crate) struct Interfaces {
-    /// The addresses of container and virtual-machine bridges.
-    bridges: Vec<IpAddr>,
+    /// The addresses of container and virtual-machine bridges, and floating addresses.
+    unadvertised: Vec<IpAddr>,
     /// The address and prefix length of every interface.
     subnets: Vec<(IpAddr, u8)>,
 }
@@ -214,8 +223,14 @@ impl Interfaces {
             let name = name.to_string_lossy();
             for ip in network.ip_networks() {
                 found.subnets.push((ip.addr, ip.prefix));
-                if BRIDGES.iter().any(|bridge| name.starts_with(bridge)) {
-                    found.bridges.push(ip.addr);
+                // A floating address stands alone inside a subnet of its interface.
+                let is_floating = Some(ip.prefix.into()) == common_bits(ip.addr, ip.addr)
+                    && network.ip_networks().iter().any(|it| {
+                        it.addr != ip.addr
+                            && common_bits(it.addr, ip.addr) >= Some(it.prefix.into())
+                    });
+                if is_floating || BRIDGES.iter().any(|bridge| name.starts_with(bridge)) {
+                    found.unadvertised.push(ip.addr);
                 }
             }
         }
@@ -229,19 +244,15 @@ impl Interfaces {
             !ip.is_loopback()
                 && !ip.is_unspecified()
                 && !is_link_local(addr)
-                && !self.bridges.contains(&ip)
+                && !self.unadvertised.contains(&ip)
         })
     }
 
     /// Whether packets to `ip` pass through no router.
     pub(crate) fn is_on_link(&self, ip: IpAddr) -> bool {
-        let common_bits = |own: IpAddr| match (own, ip) {
-            (IpAddr::V4(a), IpAddr::V4(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
-            (IpAddr::V6(a), IpAddr::V6(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
-            _ => None,
-        };
         let mut subnets = self.subnets.iter();
-        ip.is_loopback() || subnets.any(|&(own, prefix)| common_bits(own) >= Some(prefix.into()))
+        ip.is_loopback()
+            || subnets.any(|&(own, prefix)| common_bits(own, ip) >= Some(prefix.into()))
     }
 }
 
@@ -346,7 +357,7 @@ mod tests {
     fn an_address_is_on_link_only_within_a_local_subnet() {
         let subnets = [("192.168.1.5", 24), ("10.0.0.1", 32), ("fd00:1::5", 64)];
         let interfaces = Interfaces {
-            bridges: Vec::new(),
+            unadvertised: Vec::new(),
             subnets: subnets.map(|(ip, bits)| (ip.parse().unwrap(), bits)).into(),
         };
         let is_on_link = |ip: &str| interfaces.is_on_link(ip.parse().unwrap());
@@ -365,7 +376,7 @@ mod tests {
     #[test]
     fn local_only_addresses_are_not_reachable() {
         let interfaces = Interfaces {
-            bridges: vec!["172.17.0.1".parse().unwrap()],
+            unadvertised: vec!["172.17.0.1".parse().unwrap()],
             subnets: Vec::new(),
         };
         let ok = |addr: &str| interfaces.is_reachable(&addr.parse().unwrap());

@@ -17,3 +17,9 @@ pub const CPU_THROTTLED: &str = "cpu-throttled";
 pub const CLOCK_SYNC: &str = "clock-sync";
 /// The label of a node that can run the tasks of isolated projects: `all`, `processes` or `containers`.
 pub const ISOLATION: &str = "isolation";
+/// The label with the floating addresses of a node's ingress, separated by commas.
+#[doc(hidden)]
+pub const INGRESS_ADDRESS: &str = "ingress-address";
+/// The label that a worker must be granted to act as an ingress and get TLS keys. Admins have every label.
+#[doc(hidden)]
+pub const INGRESS_GRANT: &str = "ingress";

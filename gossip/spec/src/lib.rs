@@ -1,5 +1,7 @@
 //! The specification of a job as nodes store and send it: [`JobSpec`], its parts and its validation.
 
+#[doc(hidden)]
+pub mod addresses;
 pub mod after;
 pub mod batch;
 mod class;

@@ -35,6 +35,7 @@ impl JobSpec {
         self.check_volumes()?;
         self.check_copies()?;
         self.check_services()?;
+        self.check_addresses()?;
         if let Some(ready) = &self.ready {
             ready.check(self)?;
         }

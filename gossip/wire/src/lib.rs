@@ -57,7 +57,8 @@ pub use starling_types::record::ContainerEngine;
 /// | 12 | leases and votes for the homes of volumes |
 /// | 13 | capacity for sleeping services |
 /// | 14 | suspensions, names and isolated projects in the membership log |
-pub const PROTOCOL: u32 = 14;
+/// | 15 | floating addresses, certificates with DNS challenges |
+pub const PROTOCOL: u32 = 15;
 
 /// The former name of [`replicas`].
 #[deprecated = "renamed to `replicas`"]

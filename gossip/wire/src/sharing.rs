@@ -161,7 +161,7 @@ pub struct ProjectEntry {
     /// The project's name. Empty for the jobs without a project.
     #[serde(rename = "n")]
     pub name: String,
-    /// The version of `weight` and `quota`; 0 if they were never set. The later one wins.
+    /// The version of `weight`, `quota` and `addresses`; 0 if they were never set. The later one wins.
     #[serde(rename = "v")]
     pub version: u64,
     /// The weight in thousandths. `None` is 1.
@@ -173,6 +173,9 @@ pub struct ProjectEntry {
     /// When the ledger was appointed, and its node. The later appointment wins.
     #[serde(rename = "l")]
     pub ledger: Option<(Time, NodeId)>,
+    /// The ranges from which deployers may choose floating addresses. Since protocol 15.
+    #[serde(rename = "a", skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<crate::route::IpRange>,
 }
 
 /// A message about sharing.

@@ -1,6 +1,7 @@
 //! A thin client: one method per endpoint.
 
 mod batch;
+mod certificates;
 mod classes;
 mod deploy;
 mod lifecycle;

@@ -4,9 +4,11 @@
 //! Requests reject unknown fields and responses ignore them, so an older client works with a newer daemon. Times are in
 //! milliseconds since 1970 (`_at_ms`), sizes in bytes and CPU in millicores.
 
+mod address;
 #[doc(hidden)]
 pub mod authority;
 mod batch;
+mod certificate;
 mod class;
 mod class_table;
 mod client;
@@ -55,7 +57,9 @@ mod volume_status;
 pub mod whatif;
 mod why;
 
+pub use address::AddressView;
 pub use batch::*;
+pub use certificate::{AddCertificate, CertificateView, RemoveCertificate};
 pub use class::{
     CellView, ClassView, ForgetClass, InterferenceView, NeighbourView, ObserverView, PairView,
 };

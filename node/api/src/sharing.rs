@@ -32,6 +32,9 @@ pub struct ProjectView {
     /// The node that adds up the usage and divides the quota; omitted if none is needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ledger: Option<NodeRef>,
+    /// The networks from which deployers may choose floating addresses; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<String>,
     /// Whether new tasks are isolated from other projects and from their nodes; omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub isolated: bool,
@@ -71,6 +74,9 @@ pub struct SetProject {
     /// Removes all limits before `quota` is applied.
     #[serde(default)]
     pub clear_quota: bool,
+    /// Replaces the addresses and networks from which deployers may choose floating addresses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub addresses: Option<Vec<String>>,
     /// Isolates the project's new tasks. It cannot be undone, so false changes nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub isolated: bool,

@@ -11,9 +11,11 @@
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 
+mod addresses;
 mod apply;
 mod audit;
 mod bind_mounts;
+mod certificates;
 mod chaos;
 mod classes;
 mod collect;
@@ -122,7 +124,9 @@ pub enum Command {
     Audit(audit::AuditArgs),
     Why(why::WhyArgs),
     Volume(volume::VolumeArgs),
+    Certificate(certificates::CertificateArgs),
     Secret(secrets::SecretArgs),
+    Addresses(addresses::AddressesArgs),
     Services(services::ServicesArgs),
     Project(projects::ProjectArgs),
     Projects(projects::ProjectsArgs),
@@ -179,7 +183,9 @@ impl Command {
                 Self::Audit(args) => audit::audit(args).await,
                 Self::Why(args) => why::why(args).await,
                 Self::Volume(args) => volume::volume(args).await,
+                Self::Certificate(args) => certificates::certificate(args).await,
                 Self::Secret(args) => secrets::secret(args).await,
+                Self::Addresses(args) => addresses::addresses(args).await,
                 Self::Services(args) => services::services(args).await,
                 Self::Classes(args) => classes::classes(args).await,
                 Self::Interference(args) => interference::interference(args).await,

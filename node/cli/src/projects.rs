@@ -26,7 +26,7 @@ pub struct ProjectsArgs {
     connect: Connect,
 }
 
-/// Set a project's weight, quota and isolation
+/// Set a project's weight, quota, addresses and isolation
 #[derive(Args, Debug)]
 pub struct ProjectArgs {
     #[command(subcommand)]
@@ -38,12 +38,12 @@ enum ProjectCommand {
     Set(SetArgs),
 }
 
-/// Set a project's weight, quota and isolation
+/// Set a project's weight, quota, addresses and isolation
 ///
 /// Settings and resources that are not specified keep their values. Tasks above the quota wait; lowering a quota stops
 /// no task.
 #[derive(Args, Debug)]
-#[command(group(ArgGroup::new("settings").args(["weight", "quota", "no_quota", "isolated"]).multiple(true).required(true)))]
+#[command(group(ArgGroup::new("settings").args(["weight", "quota", "no_quota", "isolated", "addresses"]).multiple(true).required(true)))]
 struct SetArgs {
     /// Project name, or '' for the jobs without a project
     name: String,
@@ -56,6 +56,9 @@ struct SetArgs {
     /// Remove all limits that --quota does not specify
     #[arg(long)]
     no_quota: bool,
+    /// Addresses or networks from which deployers may choose floating addresses, or `none`
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    addresses: Option<Vec<String>>,
     /// Give the project its own user ID, network, cgroup and firewall rules; this cannot be undone
     #[arg(long)]
     isolated: bool,
@@ -77,6 +80,13 @@ pub(crate) async fn project(args: ProjectArgs) -> Result<ExitCode, CliError> {
     (change.name, change.weight) = (args.name, args.weight);
     (change.quota, change.clear_quota) = (args.quota.into_iter().collect(), args.no_quota);
     change.isolated = args.isolated;
+    change.addresses = args.addresses.map(|ranges| {
+        if ranges == ["none"] {
+            Vec::new()
+        } else {
+            ranges
+        }
+    });
     let client = args.connect.client()?;
     show(&client, &client.set_project(&change).await?, args.json)
 }
@@ -104,9 +114,12 @@ fn table(projects: &[ProjectView], style: Style) -> String {
         ">SHARE",
         ">WAITING",
         "ISOLATED",
+        "ADDRESSES",
     ];
     let has_isolated = projects.iter().any(|it| it.isolated);
-    let mut rows = Rows::new(&columns[..columns.len() - usize::from(!has_isolated)]);
+    let has_addresses = projects.iter().any(|it| !it.addresses.is_empty());
+    let unused = usize::from(!has_addresses) + usize::from(!has_addresses && !has_isolated);
+    let mut rows = Rows::new(&columns[..columns.len() - unused]);
     for project in projects {
         let cells = [
             if project.name.is_empty() {
@@ -122,6 +135,7 @@ fn table(projects: &[ProjectView], style: Style) -> String {
             units::percent(project.share),
             project.waiting.to_string(),
             if project.isolated { "yes" } else { "no" }.to_owned(),
+            project.addresses.join(","),
         ];
         rows.row(
             if project.waiting > 0 {

@@ -74,6 +74,9 @@ pub struct RunArgs {
     /// Disk space to reserve per task (10GiB) [default: none]
     #[arg(long, value_name = "SIZE", allow_negative_numbers = true, value_parser = values::disk)]
     disk: Option<Quantity>,
+    /// Free address of the LAN, which a node with a ready task of this service holds; may be repeated
+    #[arg(long, value_name = "IP")]
+    address: Vec<std::net::IpAddr>,
     /// Constraint on node labels: KEY=VALUE, KEY!=VALUE or `KEY in (A, B)`; may be repeated
     #[arg(long = "constraint", value_name = "EXPR", value_parser = values::constraint)]
     constraints: Vec<String>,
@@ -429,6 +432,9 @@ impl RunArgs {
             ..JobRequest::new(self.command)
         };
         self.batch.apply(&mut request);
+        for address in &self.address {
+            request.add_address(&address.to_string());
+        }
         match self.on {
             Some(values::On::Nodes(nodes)) => request.on = Some(nodes),
             Some(values::On::Node(name)) => request.constraints.push(format!("name={name}")),

@@ -96,6 +96,15 @@ fn join_token(args: &UpArgs, data: &DataDir) -> Result<(Option<String>, bool), C
 }
 
 async fn run(mut args: UpArgs, dir: &Path) -> Result<Shutdown, CliError> {
+    // Before the runner and the proxy start.
+    if args
+        .labels
+        .iter()
+        .any(|(key, _)| key == starling_spec::labels::INGRESS_ADDRESS)
+    {
+        starling_driver::addresses::check_permission()
+            .map_err(|error| CliError::Other(format!("ingress_address: {error}")))?;
+    }
     let data = DataDir::open(dir).map_err(failed)?;
     let (token, was_left) = join_token(&args, &data)?;
     args.join = token;

@@ -11,6 +11,7 @@
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 
+mod addresses;
 mod claims;
 mod declare;
 mod down;

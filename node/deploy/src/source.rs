@@ -264,6 +264,9 @@ impl Source {
             deployer
                 .keep_claimed_volumes(&mut self.wanted, &confined)
                 .await?;
+            deployer
+                .drop_unusable_addresses(&mut self.wanted, restrictions.is_some())
+                .await?;
         }
         let apart = &self.wanted.apart;
         if !apart.is_empty() && !resolves_container_names(&deployer.client.nodes().await?.items) {

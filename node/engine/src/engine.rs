@@ -1,5 +1,6 @@
 //! The engine's entry points. Inputs and loopback messages are dispatched to gossip, the owner or the host.
 
+mod addresses;
 mod commands;
 mod declared;
 mod learn;
@@ -26,6 +27,7 @@ use starling_wire::jobs::JobMessage;
 use starling_wire::{Epoch, JobFile, JobId, NodeId, PROTOCOL, Signer, TaskId, Time};
 
 use self::tables::Comparisons;
+use crate::addresses::Addresses;
 use crate::batch::OpenOffer;
 use crate::config::Config;
 use crate::context::{Ctx, context};
@@ -61,6 +63,7 @@ pub struct Engine {
     host: Host,
     knowledge: Knowledge,
     volumes: Volumes,
+    addresses: Addresses,
     projects: Projects,
     proofs: Proofs,
     removals: Removals,
@@ -138,6 +141,7 @@ impl Engine {
             host: Host::default(),
             knowledge: Knowledge::default(),
             volumes: Volumes::default(),
+            addresses: Addresses::default(),
             projects: Projects::default(),
             proofs: Proofs::default(),
             removals: Removals::default(),
@@ -214,6 +218,7 @@ impl Engine {
             Input::Fixed(mut fixed) => {
                 fixed.protocol = self.config.fixed.protocol;
                 fixed.storage_fault = self.gossip.my_fixed().storage_fault.clone();
+                let fixed = self.with_standby_label(fixed);
                 self.with_gossip(now, fx, |g, out| g.set_fixed(now, fixed, out));
                 self.touched = true;
             }
@@ -292,7 +297,7 @@ impl Engine {
         let due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         let idle = !self.touched && !self.gossip.has_changed_cells();
         if idle && !due(self.owner.next_deadline()) && !due(self.host.next_deadline()) {
-            return;
+            return self.maintain_addresses(false, now, fx);
         }
         let (owner, host, mut ctx) = self.split(now, fx);
         owner.tick(&mut ctx);
@@ -307,6 +312,7 @@ impl Engine {
         owner.send_copies(&mut ctx);
         host.update_scouts(&mut ctx);
         self.drain_loopback(now, fx);
+        self.maintain_addresses(true, now, fx);
         self.learn_sizes(now);
         self.learn(now, fx);
         self.load_changed(now, fx);
@@ -355,6 +361,7 @@ impl Engine {
             self.owner.next_deadline(),
             self.host.next_deadline(),
             self.volumes.next,
+            self.addresses.next_deadline(),
             self.comparisons.next,
             self.trust.next_deadline(),
         ]
@@ -535,9 +542,10 @@ impl Engine {
             return;
         }
         let is_copied = !self.final_copies_pending(now) && !self.volumes.local.is_clearing();
+        let is_relieved = !self.addresses.awaits_successor();
         let (owner, host, ctx) = self.split(now, fx);
         let is_synced = owner.is_synced(&ctx);
-        if host.has_left(is_synced && is_copied, now) {
+        if host.has_left(is_synced && is_copied && is_relieved, now) {
             self.members.on_shutdown(&self.gossip, now, &mut fx.saves);
             self.with_gossip(now, fx, |g, out| g.leave(now, out));
             fx.now.push(Effect::Left);

@@ -8,6 +8,8 @@
 //! `owner::workloads`; `owner::scheduler` places its tasks; `host` runs them and reports to the owner
 //! until every task has ended.
 
+#[doc(hidden)]
+pub mod addresses;
 mod audit;
 mod batch;
 pub mod commit;

@@ -11,6 +11,7 @@ use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_placement::items::{self, WHOLE, is_resource_name};
 use starling_wire::ids::rendezvous;
 use starling_wire::jobs::JobMessage;
+use starling_wire::route::IpRange;
 use starling_wire::sharing::ProjectEntry;
 use starling_wire::sharing::SharingMessage;
 use starling_wire::{NodeId, SpecError, Time, codec};
@@ -24,6 +25,8 @@ const MAX_PROJECTS: usize = 1_024;
 const MAX_NAME: usize = 128;
 /// Maximum number of resources in a quota.
 const MAX_RESOURCES: usize = 19;
+/// Maximum number of address ranges.
+const MAX_RANGES: usize = 16;
 /// Maximum weight, in thousandths.
 const MAX_WEIGHT: u32 = 1_000_000_000;
 /// Lifetime of an entry without settings. It is renewed after half of this.
@@ -79,6 +82,8 @@ pub struct ProjectStatus {
     pub waiting: u32,
     /// The node that adds up the project's usage, if one is needed.
     pub ledger: Option<NodeId>,
+    /// The ranges from which deployers may choose floating addresses.
+    pub addresses: Vec<IpRange>,
 }
 
 #[derive(Debug, Default)]
@@ -139,6 +144,8 @@ impl Projects {
                 "it lists an invalid name or too many resources",
                 "list cpu, memory, disk and up to 16 named resources",
             )
+        } else if entry.addresses.len() > MAX_RANGES {
+            wrong("addresses", "there are too many ranges", "list at most 16")
         } else if self.entries.len() >= MAX_PROJECTS && self.get(&entry.name).is_none() {
             wrong(
                 "project",
@@ -251,7 +258,14 @@ impl Row for ProjectEntry {
     }
 
     fn join(&self, other: &Self) -> Self {
-        let order = |it: &&Self| (it.version, it.weight, codec::encode(&it.quota));
+        let order = |it: &&Self| {
+            (
+                it.version,
+                it.weight,
+                codec::encode(&it.quota),
+                codec::encode(&it.addresses),
+            )
+        };
         Self {
             ledger: self.ledger.max(other.ledger),
             ..std::cmp::max_by_key(other, self, order).clone()
@@ -275,6 +289,7 @@ mod tests {
             weight: None,
             quota: cpu_amount(cpu),
             ledger: Some(ledger),
+            addresses: Vec::new(),
         }
     }
 

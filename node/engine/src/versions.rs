@@ -66,3 +66,8 @@ pub(crate) const fn knows_v13(fixed: &NodeStatic) -> bool {
 pub(crate) const fn knows_v14(fixed: &NodeStatic) -> bool {
     fixed.protocol >= 14
 }
+
+/// Whether a node supports version 15: floating addresses.
+pub(crate) const fn knows_v15(fixed: &NodeStatic) -> bool {
+    fixed.protocol >= 15
+}

@@ -1,6 +1,8 @@
 //! The interface between the HTTP server and the rest of the daemon. Tests run the real server with a fake backend.
 
 #[doc(hidden)]
+pub mod certificates;
+#[doc(hidden)]
 pub mod contention;
 #[doc(hidden)]
 pub mod problems;
@@ -557,6 +559,12 @@ pub trait Backend: Send + Sync + 'static {
     /// `None` if the backend has only the problems that its lists show.
     #[doc(hidden)]
     fn problems(&self) -> Option<&dyn problems::Problems> {
+        None
+    }
+
+    /// `None` if the backend orders no certificates.
+    #[doc(hidden)]
+    fn dns_certificates(&self) -> Option<&dyn certificates::Certificates> {
         None
     }
 

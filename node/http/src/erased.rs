@@ -18,6 +18,7 @@ use starling_content::{Part, Store};
 use starling_spec::JobSpec;
 use starling_types::NodeId;
 
+use crate::backend::certificates::Certificates;
 use crate::backend::problems::Problems;
 use crate::backend::projects::Projects;
 use crate::backend::{Backend, JobRef, LogsOf, OfferAnswer, StopTarget, TaskRef, VolumeChange};
@@ -33,6 +34,7 @@ macro_rules! erased_backend {
             fn store(&self) -> &Store;
             fn declarations(&self) -> Option<&dyn Projects>;
             fn problems(&self) -> Option<&dyn Problems>;
+            fn dns_certificates(&self) -> Option<&dyn Certificates>;
             $(fn $method(&self, $($argument: $type),*) -> Reply<'_, $output>;)*
         }
 
@@ -43,6 +45,10 @@ macro_rules! erased_backend {
 
             fn declarations(&self) -> Option<&dyn Projects> {
                 Backend::declarations(self)
+            }
+
+            fn dns_certificates(&self) -> Option<&dyn Certificates> {
+                Backend::dns_certificates(self)
             }
 
             fn problems(&self) -> Option<&dyn Problems> {

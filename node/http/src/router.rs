@@ -8,6 +8,7 @@ use axum::routing::get;
 use axum::{Router, middleware};
 use starling_api::{ApiError, clipped, codes};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+use utoipa::openapi::{Array, Object, OneOf, RefOr, Schema, Type};
 use utoipa::{Modify, OpenApi};
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 use utoipa_axum::routes;
@@ -93,8 +94,10 @@ fn collected(describes: bool) -> OpenApiRouter<App> {
         .merge(lifecycle::routes())
         .merge(batch::routes())
         .merge(crate::routes::users::routes())
+        .merge(crate::routes::certificates::routes())
         .merge(crate::routes::secrets::routes())
         .routes(routes!(status::show))
+        .routes(routes!(status::addresses))
         .routes(routes!(jobs::show))
         .routes(routes!(jobs::stop))
         .routes(routes!(jobs::restart))
@@ -163,10 +166,27 @@ fn collected(describes: bool) -> OpenApiRouter<App> {
 
 /// The OpenAPI document, as JSON.
 pub fn openapi() -> String {
-    let (_, document) = collected(true).split_for_parts();
+    let (_, mut document) = collected(true).split_for_parts();
+    describe_address(&mut document);
     document
         .to_pretty_json()
         .unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
+}
+
+/// Adds the job key `address`, for which `JobRequest` has no field.
+fn describe_address(document: &mut utoipa::openapi::OpenApi) {
+    let text = || Object::with_type(Type::String);
+    let key = OneOf::builder().item(text()).item(Array::new(text())).description(Some(
+        "Services only. Free IPv4 or IPv6 addresses of the LAN, at most 4, which a node with a ready task holds. \
+         Responses list each as the constraint `floating-address=ADDRESS`. Default: none.",
+    ));
+    let request = document
+        .components
+        .as_mut()
+        .and_then(|it| it.schemas.get_mut("JobRequest"));
+    if let Some(RefOr::T(Schema::Object(request))) = request {
+        request.properties.insert("address".to_owned(), key.into());
+    }
 }
 
 /// Builds the router. The guard answers the requests that match no route.

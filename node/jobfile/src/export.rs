@@ -16,7 +16,11 @@ pub fn job_file(mut job: JobRequest) -> Result<String, toml::ser::Error> {
         (None, None) => "# The job has no name, so every `apply` submits a new job.\n",
     };
     use_larger_units(&mut job);
-    Ok(format!("{comment}{}", toml::to_string(&job)?))
+    let address = match job.take_addresses() {
+        addresses if addresses.is_empty() => String::new(),
+        addresses => format!("address = {}\n", toml::Value::from(addresses)),
+    };
+    Ok(format!("{comment}{address}{}", toml::to_string(&job)?))
 }
 
 /// The API returns sizes in bytes and times in milliseconds.

@@ -135,7 +135,7 @@ impl Cluster {
             version: 1,
             weight: Some(project.weight.max(1)),
             quota: project.quota.clone().into_iter().collect(),
-            ledger: None,
+            ..ProjectEntry::default()
         });
         let mut cluster = Self {
             nodes: BTreeMap::new(),

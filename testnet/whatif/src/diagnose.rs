@@ -275,7 +275,7 @@ impl Trial<'_> {
         if !published.is_empty() && !ingresses.is_empty() && ingresses.is_subset(&fault.nodes) {
             let problem = format!("no ingress remains for {}", published.join(", "));
             let remedy =
-                "start another node with `--ingress`, and point the published names to both";
+                "start another node with `--ingress`, and give both the same `--ingress-address`";
             add(Cause::Ingress, "", problem, remedy);
         }
         if let Some(pairs) = self.pairs_without_relay(fault) {

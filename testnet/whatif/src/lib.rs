@@ -124,8 +124,37 @@ pub fn predict(
         warnings: silent
             .into_iter()
             .chain(warnings.into_iter().flatten().take(1))
+            .chain(ingress_advice(snapshot).filter(|_| *question == Question::Survey))
             .collect(),
     })
+}
+
+/// Advice if clients depend on one of several ingress nodes. A single ingress is a weakness instead.
+fn ingress_advice(snapshot: &starling_api::whatif::Snapshot) -> Option<String> {
+    use starling_wire::labels::{INGRESS, INGRESS_ADDRESS};
+
+    let ingresses = Vec::from_iter(
+        snapshot
+            .nodes
+            .iter()
+            .filter(|it| it.labels.contains_key(INGRESS)),
+    );
+    let lists = ingresses
+        .iter()
+        .filter_map(|it| it.labels.get(INGRESS_ADDRESS));
+    let addresses = Vec::from_iter(lists.flat_map(|it| it.split(',')));
+    let cause = match addresses
+        .iter()
+        .find(|address| addresses.iter().filter(|it| it == address).count() == 1)
+    {
+        _ if ingresses.len() < 2 || snapshot.jobs.iter().all(|it| !it.published) => return None,
+        Some(address) => format!("only one node can hold {address}"),
+        None if addresses.is_empty() => "the ingress has no floating address".to_owned(),
+        None => return None,
+    };
+    Some(format!(
+        "{cause}, so clients that know one address depend on one node; set the same `ingress_address` on the ingress nodes"
+    ))
 }
 
 /// The outcome of an event, and a warning if the simulated cluster did not stay like the snapshot.

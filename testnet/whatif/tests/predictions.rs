@@ -244,7 +244,26 @@ fn published_services_need_two_ingresses() {
         ]
     };
     assert_weaknesses(&cluster(""), &[("a", Cause::Ingress, "")]);
-    assert_weaknesses(&cluster(ingress), &[]);
+    let advised = try_ask(&cluster(ingress), Question::Survey).unwrap();
+    assert!(advised.weaknesses.is_empty() && advised.warnings[0].contains("no floating address"));
+    let floating = format!("{ingress}\nlabels.ingress-address = '10.0.0.9'");
+    assert_weaknesses(
+        &cluster(ingress).map(|it| it.replace(ingress, &floating)),
+        &[],
+    );
+}
+
+#[test]
+fn a_service_with_an_address_needs_two_nodes_in_its_subnet() {
+    let lan = "labels.lan-subnets = '10.0.0.0/24'";
+    let cluster = |second| {
+        [
+            nodes(&[lan, second, ""]),
+            service("dns", "a", "address = '10.0.0.9'"),
+        ]
+    };
+    assert_eq!(ask(&cluster(""), Question::Survey).weaknesses.len(), 1);
+    assert_weaknesses(&cluster(lan), &[]);
 }
 
 #[test]

@@ -299,11 +299,13 @@ impl<'de> Deserialize<'de> for JobRequest {
                     map,
                     count,
                     progress,
+                    addresses: Vec::new(),
                 };
                 let mut request = JobRequest::deserialize(MapAccessDeserializer::new(&mut keys))?;
                 if let Some(count) = keys.count {
                     (request.count, request.max_count) = (count.min, count.max);
                 }
+                keys.addresses.iter().for_each(|it| request.add_address(it));
                 if let Some(progress) = keys.progress {
                     progress.apply(&mut request)?;
                 }
@@ -315,12 +317,17 @@ impl<'de> Deserialize<'de> for JobRequest {
     }
 }
 
-/// A job's table without `count` and `progress`, whose values it stores.
+/// A job's table without `count`, `progress` and `address`, whose values it stores.
 struct OtherKeys<M> {
     map: M,
     count: Option<TaskCount>,
     progress: Option<ProgressRequest>,
+    addresses: Vec<String>,
 }
+
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct Addresses(#[serde(deserialize_with = "super::one_or_more")] Vec<String>);
 
 /// Reads a key. The inner seed runs inside the format's call, so that the error for an unknown key has its position.
 struct KeySeed<K>(K);
@@ -328,6 +335,7 @@ struct KeySeed<K>(K);
 enum Key<K, V> {
     Count(K),
     Progress(K),
+    Address(K),
     Other(V),
 }
 
@@ -338,6 +346,7 @@ impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for KeySeed<K> {
         match String::deserialize(deserializer)?.as_str() {
             "count" => Ok(Key::Count(self.0)),
             "progress" => Ok(Key::Progress(self.0)),
+            "address" => Ok(Key::Address(self.0)),
             key => (self.0.deserialize(StrDeserializer::new(key))).map(Key::Other),
         }
     }
@@ -357,6 +366,9 @@ impl<'de, M: MapAccess<'de>> MapAccess<'de> for OtherKeys<M> {
                 }
                 Some(Key::Progress(unused)) => {
                     (seed, self.progress) = (unused, self.map.next_value()?);
+                }
+                Some(Key::Address(unused)) => {
+                    (seed, Addresses(self.addresses)) = (unused, self.map.next_value()?);
                 }
                 Some(Key::Other(key)) => return Ok(Some(key)),
                 None => return Ok(None),

@@ -19,6 +19,7 @@ use starling_api::{
 use starling_content::{Part, Store};
 use starling_engine::declared::Edit;
 use starling_http::backend::OfferAnswer;
+use starling_http::backend::certificates::Certificates;
 use starling_http::backend::problems::Problems;
 use starling_http::backend::projects::Projects;
 use starling_http::{Backend, JobRef, Listeners, LogsOf, StopTarget, TaskRef, VolumeChange};
@@ -482,6 +483,10 @@ impl Backend for Cluster {
     }
 
     fn declarations(&self) -> Option<&dyn Projects> {
+        Some(self)
+    }
+
+    fn dns_certificates(&self) -> Option<&dyn Certificates> {
         Some(self)
     }
 

@@ -10,6 +10,7 @@ mod attempts;
 mod backend;
 mod backlog;
 mod batch;
+mod certificates;
 mod checks;
 mod declared;
 mod exec;

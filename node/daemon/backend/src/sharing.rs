@@ -4,7 +4,7 @@ use serde::de::DeserializeOwned;
 use starling_api::{
     AllocationsView, Answer, ApiError, ImbalanceView, NodeRef, ProjectList, ProjectView, SetProject,
 };
-use starling_engine::{Command, Engine, Job, JobState};
+use starling_engine::{Command, Engine, Job, JobState, Step};
 use starling_gossip::MemberState;
 use starling_http::JobRef;
 use starling_peer::call::{self, Call};
@@ -12,6 +12,7 @@ use starling_placement::Amounts;
 use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_request::project_settings;
 use starling_views::{names, sharing, views};
+use starling_wire::route::IpRange;
 use starling_wire::{JobId, Restart};
 
 use super::Cluster;
@@ -19,9 +20,11 @@ use super::node_service::NodeService;
 
 /// The first protocol version with projects, holds and rebalancing.
 const FIRST_PROTOCOL: u32 = 8;
+/// The first protocol version with floating addresses.
+const ADDRESSES_PROTOCOL: u32 = 15;
 
 /// The members whose protocol version is below `protocol`.
-fn outdated(engine: &Engine, protocol: u32) -> Vec<NodeRef> {
+pub(crate) fn outdated(engine: &Engine, protocol: u32) -> Vec<NodeRef> {
     let members = engine.gossip().members().filter(|member| {
         member.state != MemberState::Left
             && member.fixed.is_some_and(|fixed| fixed.protocol < protocol)
@@ -115,6 +118,29 @@ impl Cluster {
         self.local.read(list).await
     }
 
+    /// Parses the address ranges of a project. An older node would drop them from the project's settings.
+    async fn address_ranges(&self, texts: &[String]) -> Result<Vec<IpRange>, ApiError> {
+        if let Some(node) = self
+            .local
+            .read(|it| outdated(it, ADDRESSES_PROTOCOL))
+            .await?
+            .first()
+        {
+            let problem = format!("{} runs a version without floating addresses", node.label());
+            return Err(ApiError::invalid("addresses", problem, "upgrade that node"));
+        }
+        let parse = |text: &String| {
+            let problem = format!(
+                "`{}` is not an IP address or network",
+                starling_api::clipped(text)
+            );
+            text.parse().map_err(|_| {
+                ApiError::invalid("addresses", problem, "write, for example, 192.168.1.48/29")
+            })
+        };
+        texts.iter().map(parse).collect()
+    }
+
     pub(crate) async fn change_project(&self, change: SetProject) -> Result<ProjectList, ApiError> {
         let projects = self.local.read(Engine::projects).await?;
         let current = projects
@@ -125,6 +151,10 @@ impl Cluster {
             |project| (project.weight, project.quota),
         );
         let (weight, quota) = project_settings(&change, (weight, &quota))?;
+        let ranges = match &change.addresses {
+            Some(texts) => Some(self.address_ranges(texts).await?),
+            None => None,
+        };
         let warnings = match change.isolated {
             true => self.isolate(&change.name).await?,
             false => Vec::new(),
@@ -140,6 +170,14 @@ impl Cluster {
                 quota,
             })
             .await?;
+        // A worker has refused the command above.
+        if let Some(ranges) = ranges {
+            let name = change.name.clone();
+            self.local
+                .handle
+                .step(|request| Step::SetAddresses(request, name, ranges))
+                .await?;
+        }
         let mut list = self.list_projects().await?;
         list.items.retain(|project| project.name == change.name);
         if list.items.is_empty() {

@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use starling_api::{ApiError, ClusterStatus, HealthLevel, JobSummary, NodeView, Problem};
+use starling_api::{
+    AddressView, Answer, ApiError, ClusterStatus, HealthLevel, JobSummary, NodeRef, Problem,
+};
+use starling_engine::Engine;
 use starling_http::backend::problems::Problems;
 use starling_http::backend::projects::Response;
 use starling_http::{Backend as _, JobRef};
 use starling_peer::call;
 use starling_trust::members::own_warnings;
 use starling_views::findings::{NodeFindings, problems};
+use starling_views::views::node_ref;
 
 use crate::{Cluster, NodeService};
 
@@ -34,9 +38,9 @@ impl NodeService {
                 .problem()
                 .map(|(level, text)| (level, None, text)),
         );
-        let certificates = self
-            .ingress
-            .certificate_problems(self.clock.dates().millis(self.clock.now()) / 1_000);
+        let now = self.clock.dates().millis(self.clock.now()) / 1_000;
+        found.certificates = self.ingress.dns_certificates(now);
+        let certificates = self.ingress.certificate_problems(now);
         found.problems.extend(
             certificates
                 .into_iter()
@@ -80,6 +84,29 @@ impl NodeService {
     }
 }
 
+impl Cluster {
+    /// The findings of each node, by name. Other nodes include their declarations only if `declared` is set.
+    pub(crate) async fn all_findings(
+        &self,
+        declared: bool,
+    ) -> Result<Answer<(NodeRef, NodeFindings)>, ApiError> {
+        let request = call::Findings { declared };
+        let (own, (others, silent)) =
+            futures::try_join!(self.local.findings(true), self.ask_all(&request))?;
+        let name = |engine: &Engine| {
+            Vec::from_iter(
+                others
+                    .into_iter()
+                    .map(|(node, part)| (node_ref(engine, &node), part)),
+            )
+        };
+        let mut items = self.local.read(name).await?;
+        items.push((self.me.clone(), own));
+        items.sort_by(|a, b| a.0.name.cmp(&b.0.name));
+        Ok(Answer { items, silent })
+    }
+}
+
 impl Problems for Cluster {
     fn status(&self) -> Response<'_, ClusterStatus> {
         Box::pin(async {
@@ -90,32 +117,18 @@ impl Problems for Cluster {
                 .roster()
                 .borrow()
                 .is_admin(&self.net.node());
-            let request = call::Findings { declared };
-            let (nodes, jobs, volumes, trust, secrets, own, (others, _)) = futures::try_join!(
+            let (nodes, jobs, volumes, trust, secrets, Answer { items: parts, .. }) = futures::try_join!(
                 self.nodes(),
                 self.jobs(),
                 self.volume_status(),
                 self.trust(),
                 self.local.secrets.status(),
-                self.local.findings(true),
-                self.ask_all(&request)
+                self.all_findings(declared)
             )?;
-            let named = |id: String| {
-                nodes
-                    .items
-                    .iter()
-                    .find(|it| it.id == id)
-                    .map(NodeView::reference)
-            };
             let mut warnings = trust.problems();
-            warnings.retain(|text| own.problems.iter().all(|it| it.2 != *text));
-            let mut parts = vec![(self.me.clone(), own)];
-            parts.extend(
-                others
-                    .into_iter()
-                    .filter_map(|(node, part)| Some((named(node.to_string())?, part))),
-            );
-            parts.sort_by(|a, b| a.0.name.cmp(&b.0.name));
+            for (_, own) in parts.iter().filter(|it| it.0 == self.me) {
+                warnings.retain(|text| own.problems.iter().all(|it| it.2 != *text));
+            }
             let mut found = problems(&parts, &nodes.items, &jobs);
             found.extend(crate::secrets::problems(
                 secrets,
@@ -133,6 +146,16 @@ impl Problems for Cluster {
                 &volumes.items,
                 found,
             ))
+        })
+    }
+
+    fn addresses(&self) -> Response<'_, Answer<AddressView>> {
+        Box::pin(async {
+            let Answer { items, silent } = self.all_findings(false).await?;
+            Ok(Answer {
+                items: starling_views::addresses::list(&items),
+                silent,
+            })
         })
     }
 

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use starling_api::NodeView;
+use starling_engine::addresses::{AddressAction, AddressInput};
 use starling_engine::{
-    CommandError, Effect, Effects, Engine, Event, Input, Reply, RequestId, Settled, TaskEvent,
-    VolumeEvent,
+    CommandError, Effect, Effects, Engine, Event, Input, Reply, RequestId, Settled, Step,
+    TaskEvent, VolumeEvent,
 };
 use starling_exec::{
     ExecEvent, ExecEvents, Executor as _, Executors, Launch, Project, ProjectLimits, TaskLimits,
@@ -25,6 +26,7 @@ use starling_local::signals::Signals;
 use starling_local::trust::Published;
 use starling_net::NetEvent;
 use starling_placement::Capability;
+use starling_placement::subnet::SUBNETS_LABEL;
 use starling_services::ForProcesses;
 use starling_transfer::Stage;
 use starling_views::views;
@@ -32,6 +34,7 @@ use starling_volumes::VolumeTransfers;
 use starling_wire::{JobSpec, NodeId, NodeStatic, Outcome};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::addresses::Addresses;
 use super::clones::CloneDetector;
 use super::decisions::Decisions;
 use super::fetches::Fetches;
@@ -60,6 +63,7 @@ pub struct Parts {
     /// The effects returned by [`Engine::new`].
     pub first: Effects,
     pub links: Links,
+    pub addresses: Addresses,
     pub faults: Faults,
     pub executor: Executors,
     /// Gives process tasks access to services.
@@ -160,6 +164,7 @@ impl Driver {
                 self.parts.engine.tick(now, &mut fx);
                 self.parts.trust.update(&self.parts.engine, now);
                 self.parts.signals.on_step(&self.parts.engine, &fx);
+                self.run_address_actions();
                 self.execute(fx);
                 self.write();
                 self.fetches.follow(&self.parts.engine, &self.parts.stage);
@@ -200,6 +205,7 @@ impl Driver {
             Some(request) = self.parts.requests.recv() => self.request(request, fx),
             () = self.parts.faults.changed() => self.parts.links.apply_faults(),
             Some(event) = self.parts.links.next() => self.net_event(event, fx),
+            Some(input) = self.parts.addresses.next() => self.address_input(input, fx),
             Some(event) = self.parts.exec_events.recv() => self.executed(event, fx),
             Some(event) = self.parts.stage_events.recv() => self.exec_event(event, fx),
             Some(event) = self.parts.scraped.recv() => self.exec_event(event, fx),
@@ -237,6 +243,10 @@ impl Driver {
             }
             if let Some(event) = self.parts.links.try_next() {
                 self.net_event(event, fx);
+                any = true;
+            }
+            if let Some(input) = self.parts.addresses.try_next() {
+                self.address_input(input, fx);
                 any = true;
             }
             if let Ok(event) = self.parts.exec_events.try_recv() {
@@ -287,6 +297,40 @@ impl Driver {
                 let request = self.last_request;
                 self.waiting.insert(request, answer);
                 self.feed(Input::Command { request, command }, fx);
+            }
+        }
+    }
+
+    fn address_input(&mut self, input: AddressInput, fx: &mut Effects) {
+        if let AddressInput::Changed(interfaces) = &input
+            && super::conditions::apply(
+                [(SUBNETS_LABEL, interfaces.label().as_deref())],
+                &mut self.fixed.labels,
+            )
+        {
+            self.feed(Input::Fixed(self.fixed.clone()), fx);
+        }
+        self.parts
+            .engine
+            .step(self.parts.clock.now(), Step::Address(input), fx);
+    }
+
+    fn run_address_actions(&mut self) {
+        for action in self.parts.engine.take_address_actions() {
+            match action {
+                AddressAction::Run(address, link, operation) => {
+                    self.parts.addresses.run(address, link, operation)
+                }
+                AddressAction::Report(message) => {
+                    tracing::info!("{message}");
+                    let clock = self.parts.clock;
+                    let event = starling_views::addresses::event(
+                        &self.parts.engine,
+                        clock.now().as_millis(),
+                        message,
+                    );
+                    self.parts.events.push(event, clock.dates(), (None, None));
+                }
             }
         }
     }
@@ -640,6 +684,9 @@ impl Driver {
 
     /// Flushes the journal and shuts down the network.
     async fn finish(mut self) {
+        self.address_input(AddressInput::Exit(self.exiting), &mut Effects::default());
+        self.run_address_actions();
+        self.parts.addresses.finish().await;
         let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
         while !self.parts.journal.is_idle() {
             self.write();

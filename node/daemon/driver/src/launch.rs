@@ -56,6 +56,8 @@ pub(crate) fn launch(task: TaskId, epoch: Epoch, spec: &JobSpec, node: &str) -> 
         ]
         .map(|(key, value)| (key.to_owned(), value)),
     );
+    let addresses = starling_placement::subnet::list(spec.addresses());
+    env.extend(addresses.map(|it| ("STARLING_ADDRESS".to_owned(), it)));
     let machine = spec.vm.as_deref();
     // A guest can use more than its request, up to its limit.
     let cpu = spec.cpu_limit.unwrap_or(spec.need.cpu);

@@ -4,6 +4,7 @@
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 
+pub mod addresses;
 mod clones;
 pub mod conditions;
 mod decisions;

@@ -2,6 +2,7 @@
 //! a challenge ([`Challenges`]).
 
 mod account;
+mod lego;
 mod renewal;
 mod web;
 

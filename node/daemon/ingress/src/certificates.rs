@@ -1,6 +1,7 @@
 //! This node's certificates: those in the user's directory, those of TLS secrets, and those ordered through ACME. For
 //! each host, the valid one that expires last is presented.
 
+mod dns;
 mod own;
 pub(crate) mod provided;
 mod stored;
@@ -36,6 +37,7 @@ pub(crate) struct Certificates(watch::Sender<CertificateSet>);
 struct CertificateSet {
     own: Vec<Arc<Certificate>>,
     provided: Vec<Provided>,
+    dns: dns::DnsOrders,
     /// Keyed by the host that they were ordered for.
     ordered: BTreeMap<String, Arc<Certificate>>,
     /// Whether this node has a usable CA.
@@ -96,7 +98,10 @@ impl Certificates {
 
     fn find_at(&self, host: &str, now: u64) -> Option<Arc<Certificate>> {
         let known = self.0.borrow();
-        let all = known.own_for(host).chain(known.ordered.get(host));
+        let all = known
+            .own_for(host)
+            .chain(known.ordered.get(host))
+            .chain(known.ordered.get(&dns::wildcard_of(host)));
         all.max_by_key(|it| preference(it.validity, &it.key, now))
             .cloned()
     }

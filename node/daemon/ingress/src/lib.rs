@@ -29,6 +29,7 @@ use tokio::sync::Semaphore;
 use acme::Challenges;
 use certificates::Certificates;
 pub use local::LocalNode;
+pub use manager::orderers;
 use published::Hosts;
 pub use start::{IngressListeners, OpenError, Settings, seal_stored_keys};
 pub use traefik::traefik;
@@ -107,6 +108,18 @@ impl Ingress {
         ordered.map(|(host, one)| (host, one.validity.1)).collect()
     }
 
+    /// For each certificate with a DNS challenge: the version of its request, whether it is valid here, and its state.
+    pub fn dns_certificates(
+        &self,
+        now: u64,
+    ) -> Vec<(
+        starling_wire::secrets::SecretVersion,
+        bool,
+        starling_api::CertificateView,
+    )> {
+        self.certificates().dns_views(now)
+    }
+
     /// A published host for which this node has no certificate.
     pub fn uncertified_host(&self) -> Option<String> {
         let mut hosts = self.hosts().current().into_iter();
@@ -115,8 +128,8 @@ impl Ingress {
 
     /// The problems of the certificates of published hosts. `now` is in seconds since 1970.
     pub fn certificate_problems(&self, now: u64) -> Vec<(starling_api::HealthLevel, String)> {
-        self.hosts()
-            .current()
+        self.certificates()
+            .needed(self.hosts().current(), now)
             .iter()
             .filter_map(|host| self.certificates().problem(host, now))
             .collect()

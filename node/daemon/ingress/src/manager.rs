@@ -128,9 +128,11 @@ impl CertificateManager {
         }
     }
 
-    /// The hosts that were published recently.
+    /// The names that need a certificate, including those that were published recently.
     fn hosts(&self) -> BTreeSet<String> {
-        self.ingress.hosts().all()
+        self.ingress
+            .certificates()
+            .needed(self.ingress.hosts().all(), self.now())
     }
 
     /// Reloads the user's certificate directory when that is due, and reports its problems when they change.
@@ -208,7 +210,7 @@ impl CertificateManager {
                 next = due.iter().find(is_mine);
             }
             match next {
-                Some(host) => orders.order((*host).clone()),
+                Some(host) => orders.order((*host).clone(), &self.local.secrets),
                 None => orders.check_renewals(hosts, now),
             }
         }
@@ -317,7 +319,7 @@ async fn abilities(local: &LocalNode, me: NodeId, nodes: &[NodeId]) -> Vec<(Node
 }
 
 /// The live nodes that order certificates.
-fn orderers(engine: &Engine) -> Vec<NodeId> {
+pub fn orderers(engine: &Engine) -> Vec<NodeId> {
     let members = engine.gossip().members().filter(|member| {
         let role = member.fixed.and_then(|fixed| fixed.labels.get(LABEL));
         member.state == MemberState::Alive

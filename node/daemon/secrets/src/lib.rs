@@ -21,6 +21,7 @@ mod call;
 mod catalog;
 mod certificates;
 mod copies;
+mod dns_orders;
 mod error;
 mod holders;
 mod host;
@@ -63,10 +64,12 @@ use starling_views::views::node_ref;
 use catalog::Catalog;
 pub use certificates::TlsSecret;
 use copies::Copies;
+pub use dns_orders::DnsOrder;
 pub use error::SecretError;
 pub use recovery::Restored;
 pub use report::SecretsStatus;
 pub use seal::{Sealed, SealingKey};
+pub use tmpfs::ScratchDir;
 use tmpfs::Tmpfs;
 
 /// The subdirectory of the data directory.
@@ -109,6 +112,11 @@ struct Shared {
 }
 
 impl Secrets {
+    /// A private directory in memory, for a program that writes keys.
+    pub fn scratch_dir(&self) -> Result<ScratchDir, SecretError> {
+        self.0.tmpfs.scratch()
+    }
+
     /// Opens the stored secrets, and deletes the clear values of allocations that are not in `held`. Blocks.
     pub fn open(data_dir: &Path, node: Parts, held: &BTreeSet<Key>) -> Result<Self, SecretError> {
         let dir = data_dir.join(DIRECTORY);

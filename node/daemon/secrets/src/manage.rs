@@ -55,7 +55,7 @@ pub(crate) fn uses(engine: &Engine) -> BTreeSet<Use> {
     all.chain(declared).collect()
 }
 
-fn unknown(project: &str, name: &str) -> ApiError {
+pub(crate) fn unknown(project: &str, name: &str) -> ApiError {
     let (name, flag) = match project {
         "" => (clipped(name), String::new()),
         _ => (clipped(name), format!(" --project {}", clipped(project))),
@@ -143,16 +143,30 @@ impl Secrets {
 
     /// Stores a value as a new version, unless a suitable version has it.
     pub async fn set(&self, request: SetSecret) -> Result<SecretStored, ApiError> {
-        let (value, project, name) = (value_of(&request)?, &request.project, &request.name);
+        let value = value_of(&request)?;
+        let orders = self.changed_dns_orders(&request, &value).await?;
+        let stored = self.store(&request, value).await?;
+        for order in orders.iter().filter(|_| !request.dry_run) {
+            self.store_dns_order(order).await?;
+        }
+        Ok(stored)
+    }
+
+    pub(crate) async fn store(
+        &self,
+        request: &SetSecret,
+        value: Value,
+    ) -> Result<SecretStored, ApiError> {
+        let (project, name) = (&request.project, &request.name);
         let _numbering = self.0.numbering.lock().await;
         let survey = self.survey(Some(project)).await?;
         let (history, mut stored) = (survey.history(project, name), SecretStored::default());
-        let equal = self.find_equal(&survey, &request, &value).await?;
+        let equal = self.find_equal(&survey, request, &value).await?;
         stored.changed = equal.is_none();
         let order = Some(history.next_order(self.cluster_time_ms().await?));
         let (id, holders) = match equal {
             Some(mut entry) => {
-                if !request.dry_run && !reuses_any_version(&request) {
+                if !request.dry_run && !reuses_any_version(request) {
                     entry.order = order;
                     self.confirm(&survey, &entry).await;
                 }
@@ -316,6 +330,18 @@ impl Secrets {
             let text = format!("the job {job} uses the secret {}", first.qualified_name());
             let remedy = "stop the job, or use --force; the job then cannot start on another node";
             return Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(remedy));
+        }
+        if let Some(order) = self
+            .dns_orders_of(&request.project, &request.name)
+            .await?
+            .first()
+        {
+            let text = format!(
+                "the certificate for {} uses the secret {}",
+                order.name, request.name
+            );
+            return Err(ApiError::new(codes::IMPOSSIBLE, text)
+                .with_remedy("remove it first with `starling certificate rm`"));
         }
         let history = survey.history(&request.project, &request.name);
         let entries = history.live().filter(|it| is_wanted(it)).cloned().collect();

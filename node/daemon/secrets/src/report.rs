@@ -51,6 +51,9 @@ fn conflict(history: &History<'_>) -> Option<String> {
     others.retain(|it| !(is_named(it) && is_named(latest)));
     let (id, versions) = (&latest.id, listed(others.iter().map(|it| it.id.version)));
     (!others.is_empty()).then(|| {
+        if let Some(name) = crate::dns_orders::ordered_name(id) {
+            return format!("the certificate for {name} was changed on nodes that did not reach each other; add it again");
+        }
         format!(
             "the secret {id} was changed on nodes that did not reach each other: new jobs get {}, not {versions}; \
              store the right value with `starling secret set {id}`",

@@ -26,6 +26,8 @@ use crate::{Key, SecretError, lock, random};
 const DIRECTORY_VARIABLE: &str = "STARLING_SECRETS_DIR";
 /// The task's variable that names the directory of its secret files.
 const TASK_VARIABLE: &str = "STARLING_SECRETS";
+/// Stands for the task in the name of a scratch directory.
+const SCRATCH: &str = "scratch";
 /// The types of tmpfs and ramfs in `statfs`.
 const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 /// Maximum size of a variable's value, in bytes. The kernel rejects a variable of 128 KiB.
@@ -57,6 +59,21 @@ fn is_in_memory(dir: &Path) -> bool {
     dir.is_absolute() && rustix::fs::statfs(dir).is_ok_and(|it| is_type(it.f_type.into()))
 }
 
+/// A directory that may be given to another user. It is deleted on drop, or else by the next daemon.
+pub struct ScratchDir(PathBuf);
+
+impl ScratchDir {
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for ScratchDir {
+    fn drop(&mut self) {
+        self.0.parent().map(delete);
+    }
+}
+
 pub(crate) struct Tmpfs {
     candidates: Vec<PathBuf>,
     /// The start of the names of this data directory's directories.
@@ -77,11 +94,12 @@ impl Tmpfs {
         let mut dirs = BTreeMap::new();
         for entry in candidates.iter().flat_map(fs::read_dir).flatten().flatten() {
             let is_own = |meta: fs::Metadata| meta.is_dir() && meta.uid() == geteuid().as_raw();
-            match entry.file_name().to_str().and_then(key_of) {
-                Some(_) if !entry.metadata().is_ok_and(is_own) => {}
-                Some(key) if held.contains(&key) => drop(dirs.insert(key, entry.path())),
-                Some(_) => delete(&entry.path()),
-                None => {}
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.starts_with(&prefix) && entry.metadata().is_ok_and(is_own) {
+                match key_of(&name).filter(|key| held.contains(key)) {
+                    Some(key) => drop(dirs.insert(key, entry.path())),
+                    None => delete(&entry.path()),
+                }
             }
         }
         Self {
@@ -102,17 +120,31 @@ impl Tmpfs {
     }
 
     /// Creates a private directory. The random part keeps other users of a shared tmpfs from taking its name.
-    fn create(&self, key: Key) -> Result<PathBuf, SecretError> {
-        self.remove(key);
+    fn create_named(&self, name: &str) -> Result<PathBuf, SecretError> {
         let random = HEXLOWER.encode(&random::<8>()?);
-        let name = format!("{}{}-{}+{random}", self.prefix, key.0, key.1);
+        let name = format!("{}{name}+{random}", self.prefix);
         let usable = self.candidates.iter().filter(|dir| is_in_memory(dir));
         let mut paths = usable.map(|dir| dir.join(&name));
         let created = paths.find(|path| DirBuilder::new().mode(0o700).create(path).is_ok());
-        let dir = created.ok_or_else(|| {
+        created.ok_or_else(|| {
             let tried = self.candidates.iter().map(|it| it.display().to_string());
             SecretError::NoTmpfs(tried.collect::<Vec<_>>().join(", "))
-        })?;
+        })
+    }
+
+    pub(crate) fn scratch(&self) -> Result<ScratchDir, SecretError> {
+        let dir = ScratchDir(self.create_named(SCRATCH)?.join("files"));
+        let parent = dir.0.parent().unwrap_or(&dir.0);
+        let created = DirBuilder::new().mode(0o700).create(&dir.0);
+        created
+            .and_then(|()| fs::set_permissions(parent, Permissions::from_mode(PASSABLE)))
+            .map_err(SecretError::io(parent))?;
+        Ok(dir)
+    }
+
+    fn create(&self, key: Key) -> Result<PathBuf, SecretError> {
+        self.remove(key);
+        let dir = self.create_named(&format!("{}-{}", key.0, key.1))?;
         lock(&self.dirs).insert(key, dir.clone());
         Ok(dir)
     }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, Subcommand};
+use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches as _, Subcommand};
 use starling_cli::error::CliError;
 use starling_cli::output;
 use starling_driver::reload::Fallback;
@@ -17,6 +17,7 @@ use starling_jobfile::text_file;
 use toml::{Table, Value};
 
 use super::Cli;
+use super::up_command::UpCommand;
 
 /// The default path for root.
 pub(crate) const SYSTEM: &str = "/etc/starling/config.toml";
@@ -61,6 +62,12 @@ pub(super) fn check(path: Option<PathBuf>, flags: Vec<OsString>) -> Result<ExitC
     let matches = Cli::command()
         .try_get_matches_from(with_file(args)?)
         .map_err(|error| CliError::Usage(reason(&error)))?;
+    if let Some(Ok(up)) = matches
+        .subcommand_matches("up")
+        .map(UpCommand::from_arg_matches)
+    {
+        up.into_args()?;
+    }
     matches
         .subcommand_matches("up")
         .filter(|_| rustix::process::geteuid().is_root())
@@ -320,8 +327,25 @@ mod tests {
             with_file(args.map(OsString::from).collect()).map_err(|error| error.to_string())?;
         let cli = Cli::try_parse_from(args).map_err(|error| error.to_string())?;
         match cli.command {
-            Chosen::Up(args) => Ok(*args),
+            Chosen::Up(args) => args.into_args().map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn an_ingress_must_listen_at_its_floating_addresses() {
+        let file = "ingress_address = ['10.0.0.9', 'fd00::9']";
+        assert_eq!(
+            up(file, &["--ingress"]).unwrap().labels[0].1,
+            "10.0.0.9,fd00::9"
+        );
+        assert!(up(file, &[]).unwrap_err().contains("no ingress"));
+        for flag in ["--ingress-http=10.0.0.1:80", "--ingress-https=0.0.0.0:443"] {
+            assert!(
+                up(file, &["--ingress", flag])
+                    .unwrap_err()
+                    .contains("listens only on")
+            );
         }
     }
 

@@ -5,6 +5,7 @@ mod demo_args;
 mod ingress_args;
 mod join;
 mod up_args;
+mod up_command;
 
 #[cfg(test)]
 mod tests;
@@ -58,7 +59,7 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    Up(Box<UpArgs>),
+    Up(Box<up_command::UpCommand>),
     Token(tokens::TokenArgs),
     Join(join::JoinArgs),
     #[command(flatten)]
@@ -198,7 +199,7 @@ fn print_usage_error(error: &clap::Error) {
 
 fn dispatch(command: Command) -> Result<ExitCode, CliError> {
     match command {
-        Command::Up(args) => crate::up::up(*args),
+        Command::Up(args) => crate::up::up(args.into_args()?),
         Command::Service(args) => crate::service::service(&args),
         Command::Config { command: None } => config_file::print(),
         Command::Config {

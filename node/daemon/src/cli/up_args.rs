@@ -12,13 +12,7 @@ use starling_placement::items::LABEL_PREFIX;
 
 use super::ingress_args::IngressArgs;
 
-/// Run this machine's daemon in the foreground
-///
-/// The first start creates a cluster, unless --join-file or --join is given. Later starts rejoin the same cluster.
-///
-/// SIGTERM or Ctrl-C shuts down gracefully and moves this node's tasks to other nodes. SIGHUP stops only the daemon:
-/// tasks keep running, and the next start adopts them. SIGUSR2 reloads the program and its configuration while tasks
-/// keep running.
+/// The flags of `starling up`.
 #[derive(Args, Clone, Debug)]
 pub struct UpArgs {
     /// Configuration file, whose keys are these flags; `starling config` prints a template [default:

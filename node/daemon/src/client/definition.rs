@@ -101,6 +101,12 @@ impl JobDefinition {
         self
     }
 
+    /// Adds a floating address, which a node with a ready task holds.
+    pub fn address(mut self, address: std::net::IpAddr) -> Self {
+        self.request.add_address(&address.to_string());
+        self
+    }
+
     /// Sets any keys of a [`JobRequest`].
     pub fn with(mut self, change: impl FnOnce(&mut JobRequest)) -> Self {
         change(&mut self.request);
@@ -138,11 +144,13 @@ mod tests {
             .timeout("1h")
             .volume("data:/data")
             .secret("key")
+            .address([10, 0, 0, 9].into())
             .publish("shop.example.org");
         let keys = serde_json::json!({
             "image": "nginx", "name": "web", "project": "shop", "command": ["nginx", "-q"], "count": 2,
             "env": {"A": "b"}, "cpu": "0.5", "memory": "1GiB", "constraints": ["name!=nas"], "restart": "always",
             "timeout": "1h", "volumes": ["data:/data"], "secrets": ["key"], "publish": "shop.example.org",
+            "address": "10.0.0.9",
         });
         assert_eq!(built.request, serde_json::from_value(keys).unwrap());
     }

@@ -12,6 +12,7 @@ use starling_backend::{
 };
 use starling_cli::CliError;
 use starling_driver::Journal;
+use starling_driver::addresses::Addresses;
 use starling_driver::driver::{Driver, JoinState, Parts};
 use starling_driver::faults::{Faults, Site};
 use starling_driver::links::Links;
@@ -30,8 +31,10 @@ use starling_local::timeouts::Timeouts;
 use starling_local::traces::Tracer;
 use starling_net::IncomingCall;
 use starling_placement::Policy;
+use starling_placement::subnet::SUBNETS_LABEL;
 use starling_secrets::{SealingKey, Secrets};
 use starling_services as services;
+use starling_spec::labels::INGRESS_ADDRESS;
 use starling_store::Store;
 use starling_transfer::{Contents, Stage, keep, keep_declared, keep_images};
 use starling_trust::audit::Audit;
@@ -67,6 +70,7 @@ pub(super) async fn run(
     // An upgrade replaces the file, after which its path cannot be read.
     let exe = std::env::current_exe();
     let timeouts = Timeouts::from_env().map_err(failed)?;
+    let addresses = open_addresses(&admission, &mut machine).await?;
     let (engine, first) = restore(args, &mut admission, &mut machine, &store, &mut saved).await?;
     let mut running: BTreeSet<(TaskId, Epoch)> =
         saved.held.iter().map(|h| (h.task, h.epoch)).collect();
@@ -206,6 +210,7 @@ pub(super) async fn run(
         engine,
         first,
         links: Links::new(net, events, faults.clone()),
+        addresses,
         faults: faults.clone(),
         executor: executor.clone(),
         services: for_processes,
@@ -263,6 +268,27 @@ pub(super) async fn run(
     } else {
         Shutdown::Exit(code)
     })
+}
+
+/// Publishes the node's subnets if it can hold floating addresses.
+async fn open_addresses(
+    admission: &Admission,
+    machine: &mut Machine,
+) -> Result<Addresses, CliError> {
+    let labels = &mut machine.fixed.labels;
+    match Addresses::open(admission.membership.cluster_id().to_string()).await {
+        Ok((addresses, subnets)) => {
+            labels.extend(subnets.map(|it| (SUBNETS_LABEL.to_owned(), it)));
+            Ok(addresses)
+        }
+        Err(error) if labels.contains_key(INGRESS_ADDRESS) => {
+            Err(CliError::Other(format!("ingress_address: {error}")))
+        }
+        Err(error) => {
+            tracing::debug!(%error, "this node holds no floating addresses");
+            Ok(Addresses::default())
+        }
+    }
 }
 
 fn allows_faults(args: &UpArgs) -> bool {

@@ -190,3 +190,37 @@ async fn a_deployer_takes_no_host_that_the_other_side_of_a_partition_could_take(
     world.cli(0, &words("expel node-1")).await.ok();
     publish("new", "new.example.org").await.unwrap();
 }
+
+#[tokio::test]
+async fn a_deployer_needs_a_range_for_a_floating_address() {
+    let world = world(1).await;
+    let (_, shop) = deployer(&world, "shop --project shop").await;
+    // No node meets the constraint, so this machine never gets the address.
+    let dns = |address| {
+        job(
+            json!({"project": "shop", "restart": "always", "address": address, "constraints": ["os=none"]}),
+        )
+    };
+    is_forbidden(shop.submit(&dns("203.0.113.9")).await, "--addresses");
+    for line in [
+        "project set shop --addresses 203.0.113.8/29",
+        "project set shop --weight 2",
+    ] {
+        assert!(
+            world
+                .cli(0, &words(line))
+                .await
+                .ok()
+                .contains("203.0.113.8/29")
+        );
+    }
+    let unplaceable = shop.submit(&dns("203.0.113.9")).await.unwrap_err();
+    assert_eq!(unplaceable.api().unwrap().code, codes::IMPOSSIBLE);
+    is_forbidden(shop.submit(&dns("203.0.113.16")).await, "--addresses");
+    world
+        .cli(0, &words("project set shop --addresses none"))
+        .await
+        .ok();
+    is_forbidden(shop.submit(&dns("203.0.113.9")).await, "--addresses");
+    world.end().await;
+}

@@ -17,6 +17,8 @@ use crate::world::{EXE, SOON, World, finish, start, until};
 
 const NODES: usize = 3;
 const VOLUME: &str = "counter";
+/// Stands for the page's floating address in the test network.
+const ADDRESS: &str = "192.0.2.50";
 const PROGRAMS: [&str; 3] = ["redis-server", "python3", "curl"];
 
 /// A block of commands, with its directive and the output that the page shows for it.
@@ -119,8 +121,15 @@ async fn the_tutorial_app_keeps_its_data_through_a_power_failure() {
         return;
     }
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/tutorial.md");
-    let page = fs::read_to_string(page).unwrap();
-    let mut world = World::on_with(&network, NODES, &["--ingress", "--acme", "off"]).await;
+    let page = fs::read_to_string(page)
+        .unwrap()
+        .replace("192.168.1.50", ADDRESS);
+    let mut world = World::on_with(
+        &network,
+        NODES,
+        &["--ingress", "--acme", "off", "--ingress-address", ADDRESS],
+    )
+    .await;
     let mut at = 0;
     let mut failed_over = false;
     let mut after_failover = Vec::new();

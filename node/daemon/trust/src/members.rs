@@ -27,12 +27,10 @@ use crate::join::Membership;
 pub use calls::{Access, Permit};
 pub use lookups::check_job_lists;
 use plan::impossible;
+pub use starling_spec::labels::INGRESS_GRANT;
 use view::Snapshot;
 pub use view::known_nodes;
 pub use warnings::own_warnings;
-
-/// The label that a worker must be granted to act as an ingress and get TLS keys. Admins have every label.
-pub const INGRESS_GRANT: &str = "ingress";
 
 /// Maximum number of other members whose addresses are included in a token.
 const TOKEN_MEMBERS: usize = 4;

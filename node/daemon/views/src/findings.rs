@@ -1,12 +1,17 @@
 //! The problems that the lists of nodes, jobs and volumes do not show. Each node reports its part.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
-use starling_api::{Answer, HealthLevel, JobSummary, NodeRef, NodeState, NodeView, Problem};
+use starling_api::{
+    Answer, CertificateView, HealthLevel, JobSummary, NodeRef, NodeState, NodeView, Problem,
+};
+use starling_engine::addresses::{State, User};
 use starling_engine::trust::shares_pod_network;
 use starling_engine::{Engine, Job, JobState};
 use starling_wire::declared::Phase;
+use starling_wire::secrets::SecretVersion;
 use starling_wire::{JobId, JobSpec, NodeId, labels};
 
 use crate::names;
@@ -21,8 +26,12 @@ pub struct NodeFindings {
     pub has_proxy: bool,
     /// On an ingress worker without the grant for TLS keys, a published host for which it has no certificate.
     pub host_without_key: Option<String>,
+    /// For each certificate with a DNS challenge: the version of its request, whether it is valid here, and its state.
+    pub certificates: Vec<(SecretVersion, bool, CertificateView)>,
     /// The first published host of each job that the node acts for.
     pub published: Vec<(JobId, String)>,
+    /// The floating addresses that the node could hold. Those of the jobs that it acts for are also listed as unready.
+    pub(crate) addresses: Vec<(IpAddr, User, State)>,
     /// Each host and path that those jobs publish, and whether the job's project is restricted.
     routes: Vec<(JobId, String, bool)>,
     /// The qualified names in the `services` of those jobs.
@@ -111,6 +120,11 @@ impl NodeFindings {
             let routes = job.spec.published();
             let routes = routes.map(|it| (job.id, [&*it.host, &it.path].concat(), is_restricted));
             found.routes.extend(routes);
+            found.addresses.extend(
+                job.spec
+                    .addresses()
+                    .map(|it| (it, User::of(job.id, &job.spec), State::Unready)),
+            );
             found.used.extend(
                 job.spec
                     .services
@@ -118,6 +132,11 @@ impl NodeFindings {
                     .map(|it| (job.id, job.spec.resolve_name(it))),
             );
         }
+        found.addresses.extend(
+            engine
+                .addresses()
+                .map(|(address, user, state)| (address, user.clone(), state)),
+        );
         found.orphans = orphans(engine);
         let services = table
             .services(None)
@@ -197,6 +216,7 @@ pub fn problems(
     };
     let no_ingress = missing_ingress(nodes).filter(|_| !parts.iter().any(|it| it.1.has_proxy));
     let mut problems = shared_routes(parts, &jobs.items);
+    problems.extend(crate::addresses::problems(parts));
     for (node, part) in parts {
         for (level, job, text) in &part.problems {
             let mut own = problem(*level, *job, format!("on {}, {text}", node.label()));

@@ -2,6 +2,7 @@
 
 #![doc(hidden)]
 
+pub mod addresses;
 pub mod class_table;
 pub mod classes;
 pub mod dates;

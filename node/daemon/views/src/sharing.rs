@@ -27,6 +27,7 @@ pub fn projects(engine: &Engine) -> Vec<ProjectView> {
         view.best_effort = listed(&project.best_effort);
         view.waiting = project.waiting;
         view.ledger = project.ledger.map(|node| node_ref(engine, &node));
+        view.addresses = project.addresses.iter().map(ToString::to_string).collect();
         view.name = project.name;
         view
     });

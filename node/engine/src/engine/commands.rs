@@ -95,7 +95,7 @@ impl Engine {
                 name,
                 weight,
                 quota,
-            } => self.set_project(&name, (weight, quota), now, fx),
+            } => self.set_project(&name, |it| (it.weight, it.quota) = (weight, quota), now, fx),
             Command::Batch(command) => owner.batch_command(command, &mut ctx),
             Command::Rebalance(job) => owner.request_rebalancing(job, &mut ctx),
             Command::Sizing(command) => owner.sizing_command(command, &mut ctx),

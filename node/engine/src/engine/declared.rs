@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use starling_wire::declared::DeclaredMessage;
+use starling_wire::route::IpRange;
 use starling_wire::{JobId, JobSpec, NodeId, Time};
 
 use super::Engine;
+use crate::addresses::AddressInput;
 use crate::context::context;
 use crate::declared::{Change, Declarations};
 use crate::effect::{CommandError, Effect, Effects, Reply};
@@ -27,14 +29,29 @@ pub enum Step {
     Fetched(JobId, Result<(), String>),
     /// Deletes the record of a finished job. It is answered by [`Effect::Reply`].
     Remove(RequestId, JobId),
+    /// News about floating addresses.
+    Address(AddressInput),
+    /// Sets the address ranges of a project, on an admin. It is answered by [`Effect::Reply`].
+    SetAddresses(RequestId, String, Vec<IpRange>),
 }
 
 #[doc(hidden)]
 impl Engine {
     /// Like [`Engine::handle`].
     pub fn step(&mut self, now: Time, step: Step, fx: &mut Effects) {
+        let was_touched = self.touched;
         let (owner, host, mut ctx) = self.split(now, fx);
         let reply = match step {
+            Step::Address(input) => {
+                // Probes are frequent, and change no job.
+                self.touched = was_touched || matches!(input, AddressInput::Start(..));
+                return self.addresses.handle(input, &self.gossip, now);
+            }
+            Step::SetAddresses(request, name, ranges) => {
+                let reply = self.set_project(&name, |it| it.addresses = ranges, now, fx);
+                fx.after.push(Effect::Reply { request, reply });
+                None
+            }
             Step::Declare(request, _) if host.is_leaving() => {
                 Some((request, Err(CommandError::Leaving)))
             }

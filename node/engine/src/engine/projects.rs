@@ -1,7 +1,6 @@
 //! Changes of the project table, and this node's work as a ledger.
 
 use starling_gossip::{Member, MemberState};
-use starling_placement::Amounts;
 use starling_wire::sharing::{ProjectEntry, UsageReport};
 use starling_wire::{NodeId, Time};
 
@@ -16,11 +15,9 @@ impl Engine {
     /// The projects that have settings, or unfinished jobs for which this node acts.
     pub fn projects(&self) -> Vec<ProjectStatus> {
         let mut all = self.owner.project_usage(self.gossip.me());
-        for entry in self
-            .projects
-            .iter()
-            .filter(|entry| entry.weight.is_some() || !entry.quota.is_empty())
-        {
+        for entry in self.projects.iter().filter(|entry| {
+            entry.weight.is_some() || !entry.quota.is_empty() || !entry.addresses.is_empty()
+        }) {
             all.entry(entry.name.clone()).or_default();
         }
         let statuses = all.into_iter().map(|(name, usage)| ProjectStatus {
@@ -30,6 +27,11 @@ impl Engine {
                 .projects
                 .get(&name)
                 .and_then(|entry| Some(entry.ledger?.1)),
+            addresses: self
+                .projects
+                .get(&name)
+                .map(|it| it.addresses.clone())
+                .unwrap_or_default(),
             name,
             ..usage
         });
@@ -39,7 +41,7 @@ impl Engine {
     pub(super) fn set_project(
         &mut self,
         name: &str,
-        (weight, quota): (Option<u32>, Amounts),
+        change: impl FnOnce(&mut ProjectEntry),
         now: Time,
         fx: &mut Effects,
     ) -> Result<Reply, CommandError> {
@@ -51,12 +53,8 @@ impl Engine {
             .cloned()
             .unwrap_or_else(|| self.projects.appoint(name, None, &self.gossip, now));
         let version = known.version.saturating_add(1).max(now.as_micros());
-        let entry = ProjectEntry {
-            version,
-            weight,
-            quota,
-            ..known
-        };
+        let mut entry = ProjectEntry { version, ..known };
+        change(&mut entry);
         self.projects.check(&entry)?;
         self.merge_projects(self.gossip.me(), &[entry], now, fx);
         Ok(Reply::Done)

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use starling_gossip::Gossip;
 use starling_placement::select::Exclusion;
-use starling_placement::{Constraint, Operator};
+use starling_placement::{Constraint, Operator, subnet};
 use starling_wire::labels::ISOLATION;
 use starling_wire::runtime::POD_NETWORK;
 use starling_wire::{JobSpec, NodeId, SpecError};
@@ -24,12 +24,12 @@ pub fn ungranted<'a>(gossip: &Gossip, node: &NodeId, spec: &'a JobSpec) -> Optio
     }
 }
 
-/// The constraints that a user has written. Implied ones only describe abilities.
+/// The constraints that a user has written. Implied ones and addresses only describe abilities.
 fn asked_constraints(spec: &JobSpec) -> impl Iterator<Item = &Constraint> {
     let implied = spec.implied_constraints();
     spec.constraints
         .iter()
-        .filter(move |it| !implied.contains(it))
+        .filter(move |it| !implied.contains(it) && subnet::required(it).is_none())
 }
 
 fn first_ungranted<'a>(

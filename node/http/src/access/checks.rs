@@ -1,5 +1,6 @@
 //! The checks of a deployer's jobs that depend on the other jobs of the cluster.
 
+mod addresses;
 mod hosts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,6 +80,7 @@ impl<'a> Checks<'a> {
     /// Checks that the caller may submit a job.
     pub(crate) async fn job(&mut self, spec: &JobSpec) -> Result<(), ApiError> {
         self.caller.require_project(&spec.project)?;
+        self.free_addresses(spec).await?;
         if self.caller.user().access.role == UserRole::Admin {
             return Ok(());
         }
@@ -103,6 +105,7 @@ impl<'a> Checks<'a> {
     /// Checks a deployer's job, except for the names of its volumes and networks.
     pub(super) async fn settings(&mut self, spec: &JobSpec) -> Result<(), ApiError> {
         job::check_settings(self.caller.user(), spec)?;
+        self.granted_addresses(spec).await?;
         let hosts: BTreeSet<&String> = spec.published().map(|it| &it.host).collect();
         for host in hosts {
             self.host(&spec.project, host).await?;

@@ -62,10 +62,10 @@ fn job_rules(user: &UserView, spec: &JobSpec) -> Vec<Rule> {
     let JobSpec {
         container, vm, user: run_as, services, sharing, routes, sizing,
         // Checked by the callers.
-        name: _, project: _, publish: _, replaces: _, pipeline: _, volumes: _, group: _,
+        name: _, project: _, publish: _, replaces: _, pipeline: _, volumes: _, group: _, constraints: _,
         // These affect only the job or its project, or are limited by quotas.
         class: _, count: _, command: _, env: _, dir: _, need: _, cpu_limit: _, memory_limit: _, pids_limit: _,
-        constraints: _, restart: _, attempts: _, grace_ms: _, timeout_ms: _, partition: _, reconcile: _,
+        restart: _, attempts: _, grace_ms: _, timeout_ms: _, partition: _, reconcile: _,
         replace_after_ms: _, max_slowdown: _, progress: _, fence: _, attached: _, files: _, secrets: _, volume_copies: _,
         expose: _, proxy_protocol: _, collect: _, schedule: _, run_of: _, ready: _, health: _, update: _, after: _,
         batch: _, items: _, key: _, original: _,

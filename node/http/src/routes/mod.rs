@@ -6,6 +6,7 @@
 )]
 
 pub(crate) mod batch;
+pub(crate) mod certificates;
 pub(crate) mod classes;
 pub(crate) mod content;
 pub(crate) mod declared;

@@ -1,8 +1,8 @@
-//! `/v1/status`.
+//! `/v1/status` and `/v1/addresses`.
 
 use axum::Json;
 use axum::extract::State;
-use starling_api::ClusterStatus;
+use starling_api::{AddressView, Answer, ClusterStatus};
 
 use crate::reply::Reply;
 use crate::state::App;
@@ -27,4 +27,19 @@ pub(crate) async fn show(State(app): State<App>) -> Reply<Json<ClusterStatus>> {
         &jobs,
         &volumes.items,
     )))
+}
+
+/// List floating addresses with their holders and candidates
+#[utoipa::path(
+    get,
+    path = "/v1/addresses",
+    tag = "services",
+    operation_id = "list_addresses",
+    responses((status = 200, body = Answer<AddressView>, description = "The addresses"))
+)]
+pub(crate) async fn addresses(State(app): State<App>) -> Reply<Json<Answer<AddressView>>> {
+    Ok(Json(match app.backend.problems() {
+        Some(backend) => backend.addresses().await?,
+        None => Answer::complete(Vec::new()),
+    }))
 }

@@ -88,6 +88,7 @@ fn line_of(service: &Service<'_>, field: &str) -> usize {
         "security" => &["security_opt"],
         "dns_options" => &["dns_opt"],
         "memory_swap" => &["memswap_limit"],
+        "address" => &["x-address"],
         "publish" => &["x-publish", "labels"],
         "routes" => &["x-routes", "labels"],
         "own_volumes" => &["volumes"],

@@ -254,6 +254,15 @@ fn field(
                 "`container_name` only sets a network alias: containers are named after their task";
             problems.warn(node.line, text);
         }
+        "x-address" => {
+            // One more than the maximum, which the job's validation reports.
+            for text in texts(node)?
+                .iter()
+                .take(starling_spec::addresses::MAX_ADDRESSES + 1)
+            {
+                job.add_address(text);
+            }
+        }
         "x-publish" => {
             for text in texts(node)? {
                 let published = text.parse::<starling_spec::Publish>();

@@ -575,3 +575,19 @@ fn services_are_published_by_extension_or_traefik_labels() {
         "{fault:?}"
     );
 }
+
+#[test]
+fn a_floating_address_needs_a_service_with_a_port_on_all_addresses() {
+    let text = "name: home\nservices:\n  dns:\n    image: x\n    restart: always\n    ports: ['53:53/udp']\n    x-address: 10.0.0.9\n";
+    let read = |text: &str| parse(&[("f", text)], Asked::default());
+    assert!(read(text).unwrap().jobs[0].job.addresses().eq(["10.0.0.9"]));
+    for (from, to, cause) in [
+        ("10.0.0.9", "10.0.0.9/24", "without a prefix"),
+        ("always", "'no'", "only a service"),
+        ("'53:53/udp'", "", "no port"),
+        ("'53:", "'10.0.0.9:53:", "cannot be bound"),
+    ] {
+        let error = read(&text.replace(from, to)).unwrap_err().to_string();
+        assert!(error.starts_with("f:7") && error.contains(cause), "{error}");
+    }
+}

@@ -31,7 +31,7 @@ pub(super) const KINDS: [(&str, &str); 6] = [
 ];
 
 /// The ends of key paths, with the reason for the warning. A path starts with the kind and omits list indexes.
-pub(super) const KEYS: [(&str, &str); 20] = [
+pub(super) const KEYS: [(&str, &str); 19] = [
     (
         "apiVersion status metadata.creationTimestamp metadata.uid metadata.resourceVersion metadata.generation \
          metadata.selfLink metadata.managedFields metadata.ownerReferences metadata.finalizers metadata.labels \
@@ -113,10 +113,6 @@ pub(super) const KEYS: [(&str, &str); 20] = [
     (
         "spec.unhealthyPodEvictionPolicy",
         "a drain evicts all replicas at its deadline",
-    ),
-    (
-        "Service.spec.loadBalancerIP",
-        "the ports are published on the addresses of the node that runs the task",
     ),
     (
         "HorizontalPodAutoscaler.spec.behavior",

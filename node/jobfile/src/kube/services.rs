@@ -1,6 +1,7 @@
 //! Services, which become names and ports of the jobs that they select.
 
-use starling_api::JobRequest;
+use starling_api::{JobRequest, RestartPolicy};
+use starling_spec::addresses::{MAX_ADDRESSES, floating};
 
 use super::field::Field;
 use super::objects::{Object, Objects, missing};
@@ -191,6 +192,7 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
             publish(job, &published, inside, protocol, spec);
         }
     }
+    float(spec.get("loadBalancerIP"), kind, &selected, pods);
     for at in selected {
         let Pod { job, subdomain, .. } = &mut pods[at];
         if !spec.take(2 * (size(&names) + job.hostname.as_ref().map_or(0, String::len))) {
@@ -210,6 +212,35 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
             aliases.extend(names.iter().map(|name| format!("{host}.{name}")));
         }
     }
+}
+
+/// Makes a `loadBalancerIP` the floating address of the selected workload. `apply` checks it against the cluster.
+fn float(field: Field<'_>, kind: &str, selected: &[usize], pods: &mut [Pod<'_>]) {
+    let Some(text) = field
+        .text()
+        .filter(|it| !it.is_empty() && field.budget().work(pods.len()))
+    else {
+        return;
+    };
+    let has_it = |pod: &Pod<'_>| pod.job.addresses().any(|it| it == text);
+    let cause = match *selected {
+        _ if kind != "LoadBalancer" => "the Service has another `type`",
+        _ if floating(text).is_err() => "it is no address of a LAN",
+        [at] if has_it(&pods[at]) => return,
+        [_] if pods.iter().any(has_it) => "another workload has it",
+        [at] => {
+            let job = &mut pods[at].job;
+            let is_service =
+                job.restart == Some(RestartPolicy::Always) && job.sleep_after.is_none();
+            let has_port = job.host_network.is_some() || !job.ports.is_empty();
+            if is_service && has_port && job.addresses().count() < MAX_ADDRESSES {
+                return job.add_address(text);
+            }
+            "the workload cannot have a floating address"
+        }
+        _ => "the Service does not select exactly one job",
+    };
+    field.warn(format!("`loadBalancerIP` has no effect, because {cause}"));
 }
 
 /// Publishes a port of a job at ports of its nodes.

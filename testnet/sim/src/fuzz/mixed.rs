@@ -1,6 +1,7 @@
 //! The composed fuzzer. A seed draws a cluster, jobs, operations and faults independently, and writes them down as a
 //! [`Plan`]. All oracles apply to every plan. A plan that fails is shrunk, and then serves as the regression test.
 
+mod addresses;
 mod client;
 mod cluster;
 

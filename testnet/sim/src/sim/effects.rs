@@ -17,6 +17,7 @@ impl World {
     pub(super) fn carry_out(&mut self, at: u32, fx: Effects) {
         let leaves = fx.now.iter().any(|it| matches!(it, Effect::Left));
         if leaves {
+            self.exit_lan(at, false);
             // The daemon writes its state and publishes its last events before it exits.
             self.save(at, fx.saves, fx.after);
             self.act(at, fx.now);

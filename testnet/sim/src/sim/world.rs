@@ -87,6 +87,8 @@ pub struct World {
     pub machines: Machines,
     /// The network between them.
     pub network: Network,
+    #[doc(hidden)]
+    pub lan: super::Lan,
     /// The engines' events, each with its time and node.
     pub events: Vec<(Time, NodeId, Event)>,
     /// Replies to commands.
@@ -172,6 +174,7 @@ impl World {
         let mut world = Self {
             machines,
             network,
+            lan: super::Lan::default(),
             events: Vec::new(),
             replies: BTreeMap::new(),
             starts: BTreeMap::new(),
@@ -300,6 +303,7 @@ impl World {
         machine.disk.write(saves.map(|save| (save.key, save.value)));
         self.begin_sampling(at);
         self.check_tasks(at);
+        self.join_lan(at);
         self.carry_out(at, fx);
         self.schedule(at);
     }
@@ -346,6 +350,7 @@ impl World {
 
     /// Cuts a machine's power without notifying its peers.
     pub(super) fn power_off(&mut self, at: u32) {
+        self.lan.power_off(at);
         self.end_daemon(at);
         let machine = self.machines.at_mut(at);
         machine.lose_tasks(self.now);
@@ -523,6 +528,7 @@ impl World {
             self.carry_out(at, fx);
         }
         self.begin_fetches(at);
+        self.run_address_actions(at);
         self.schedule(at);
         self.check(at);
     }
@@ -553,6 +559,7 @@ impl World {
                 self.carry_out(at, fx);
             }
             self.begin_fetches(at);
+            self.run_address_actions(at);
         }
         self.schedule(at);
     }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod acting_owner;
+mod addresses;
 mod announcements;
 mod batch;
 mod bounds;

@@ -81,6 +81,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         weight: Some(2_000),
         quota: cpu(8),
         ledger: Some((Time(6), node(2))),
+        addresses: Vec::new(),
     };
     let usage = Usage {
         guaranteed: cpu(3),

@@ -55,7 +55,11 @@ impl Authority {
 
     /// Creates an account, and replaces the stored one.
     pub(super) async fn register(&self, web: &Web) -> Result<Account, Error> {
-        let (url, binding) = (self.contact_url(), self.binding()?);
+        let (url, binding) = (
+            self.contact_url(),
+            self.binding()?
+                .map(|(id, key)| ExternalAccountKey::new(id, &key)),
+        );
         let contact = url.as_deref();
         let request = NewAccount {
             contact: contact.as_slice(),
@@ -94,7 +98,7 @@ impl Authority {
         self.contact.as_ref().map(|to| format!("mailto:{to}"))
     }
 
-    fn binding(&self) -> Result<Option<ExternalAccountKey>, Error> {
+    pub(super) fn binding(&self) -> Result<Option<(String, Vec<u8>)>, Error> {
         let Some(path) = &self.eab_file else {
             return Ok(None);
         };
@@ -102,7 +106,7 @@ impl Authority {
         let text = crate::certificates::text(path).map_err(|it| invalid(&it.to_string()))?;
         let (id, key) = parse_binding(&text)
             .ok_or_else(|| invalid("expected KEY_ID:HMAC_KEY, with the key in base64"))?;
-        Ok(Some(ExternalAccountKey::new(id.to_owned(), &key)))
+        Ok(Some((id.to_owned(), key)))
     }
 
     fn file_name(&self) -> String {

@@ -46,18 +46,32 @@ impl Provided {
     }
 }
 
+/// Also passes on the requests for DNS challenges, which travel as TLS secrets.
 async fn load(
+    certificates: &Certificates,
     local: &LocalNode,
     before: &BTreeMap<SecretId, Provided>,
 ) -> BTreeMap<SecretId, Provided> {
     let secrets = local.secrets.clone();
     let secrets = tokio::task::spawn_blocking(move || secrets.certificates()).await;
-    let parsed = secrets.unwrap_or_default().into_iter().filter_map(|secret| {
+    let (mut secrets, mut orders) = (secrets.unwrap_or_default(), BTreeMap::new());
+    secrets.retain(|secret| {
+        let Some(order) = secret.dns_order() else {
+            return true;
+        };
+        orders.insert(order.name.clone(), (secret.id.version, order));
+        false
+    });
+    certificates.set_dns_orders(orders);
+    let parsed = secrets.into_iter().filter_map(|secret| {
         let read = Certificate::read(String::from_utf8_lossy(&secret.pem).into_owned());
-        let warn = |error: &String| tracing::warn!(secret = %secret.id, error, "cannot use a TLS secret");
+        let warn =
+            |error: &String| tracing::warn!(secret = %secret.id, error, "cannot use a TLS secret");
         let mut certificate = read.inspect_err(warn).ok()?;
         certificate.pem.clear();
-        let earlier = before.iter().find(|(id, _)| id.project == secret.id.project);
+        let earlier = before
+            .iter()
+            .find(|(id, _)| id.project == secret.id.project);
         let provided = Provided {
             certificate: Arc::new(certificate),
             routes: earlier.map(|(_, it)| it.routes.clone()).unwrap_or_default(),
@@ -73,13 +87,14 @@ pub(crate) async fn follow(certificates: Certificates, local: LocalNode) {
         RouteTable::new(local.services.clone()),
         local.handle.roster(),
     );
-    let mut all = load(&local, &BTreeMap::new()).await;
+    let mut all = load(&certificates, &local, &BTreeMap::new()).await;
     let (mut jobs, mut loaded, mut due) = (Vec::new(), 0, Instant::now());
     loop {
         if !local.secrets.may_serve_tls() {
             // The next update with the grant loads the secrets again.
             (all, loaded, due) = (BTreeMap::new(), u64::MAX, Instant::now());
             certificates.set_provided(Vec::new());
+            certificates.set_dns_orders(BTreeMap::new());
             let _ = roster.changed().await;
             continue;
         }
@@ -102,7 +117,9 @@ pub(crate) async fn follow(certificates: Certificates, local: LocalNode) {
             continue;
         }
         match local.secrets.update_certificates().await {
-            Ok(changes) if changes != loaded => (all, loaded) = (load(&local, &all).await, changes),
+            Ok(changes) if changes != loaded => {
+                (all, loaded) = (load(&certificates, &local, &all).await, changes)
+            }
             Ok(_) => sleep(MIN_INTERVAL).await,
             Err(error) => tracing::debug!(%error, "cannot update the TLS secrets"),
         }

@@ -8,7 +8,9 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use instant_acme::CertificateIdentifier;
 use starling_api::EventKind;
+use starling_secrets::Secrets;
 use starling_views::presence::span;
+use starling_wire::secrets::SecretVersion;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::acme::{Authority, OrderError, Suggestion};
@@ -42,6 +44,8 @@ pub(super) struct Orders {
     authority: Authority,
     certificates: Certificates,
     tries: BTreeMap<String, FailedOrders>,
+    /// The request for a DNS challenge with which each unissued name was last tried. Another one ends the delay.
+    tried_requests: BTreeMap<String, Option<SecretVersion>>,
     /// Failures to reach the CA or to get an account. They suspend all orders of this node.
     ca_tries: FailedOrders,
     renewals: BTreeMap<String, Renewal>,
@@ -51,6 +55,8 @@ pub(super) struct Orders {
     notified: BTreeSet<String>,
     /// The only exchange with the CA in progress.
     pending: Option<AbortOnDropHandle<Outcome>>,
+    /// The name for which that exchange runs lego.
+    pending_dns: Option<String>,
 }
 
 impl Orders {
@@ -64,11 +70,13 @@ impl Orders {
             authority,
             certificates,
             tries: tries.unwrap_or_default(),
+            tried_requests: BTreeMap::new(),
             ca_tries: FailedOrders::default(),
             renewals: BTreeMap::new(),
             unsupported: BTreeSet::new(),
             notified: BTreeSet::new(),
             pending: None,
+            pending_dns: None,
         }
     }
 
@@ -92,16 +100,37 @@ impl Orders {
         known.copied().unwrap_or_else(|| Renewal::new(validity))
     }
 
+    fn has_new_request(&self, host: &str) -> bool {
+        let tried = self.tried_requests.get(host);
+        tried.is_some_and(|tried| *tried != self.certificates.dns_order(host).map(|it| it.0))
+    }
+
     /// Whether a host needs a certificate now.
     pub(super) fn is_due(&self, host: &str, now: u64) -> bool {
         let current = self.certificates.ordered_for(host);
-        self.authority.signs(host)
+        let is_new = self.has_new_request(host);
+        let is_wanted = self.certificates.dns_order(host).is_some()
+            || (self.authority.signs(host) && !self.certificates.has_own(host, now));
+        is_wanted
             && current.is_none_or(|it| self.renewal(host, it.validity).time() <= now)
-            && self.tries.get(host).is_none_or(|tries| tries.next() <= now)
-            && !self.certificates.has_own(host, now)
+            && self
+                .tries
+                .get(host)
+                .is_none_or(|tries| is_new || tries.next() <= now)
     }
 
-    pub(super) fn order(&mut self, host: String) {
+    pub(super) fn order(&mut self, host: String, secrets: &Secrets) {
+        let request = self.certificates.dns_order(&host);
+        self.tried_requests
+            .insert(host.clone(), request.as_ref().map(|it| it.0));
+        if let Some((_, request)) = request {
+            self.pending_dns = Some(host.clone());
+            let order = self
+                .authority
+                .clone()
+                .order_by_dns(request, secrets.clone());
+            return self.spawn(order.map(|result| Outcome::Order(host, result)));
+        }
         // Only a CA that has made a suggestion knows the certificate.
         let current = self.certificates.ordered_for(&host);
         let current = current.filter(|it| self.renewal(&host, it.validity).is_suggested());
@@ -148,9 +177,20 @@ impl Orders {
 
     /// Handles the result of a finished exchange. `node` is this node's name.
     pub(super) async fn finish(&mut self, node: &str, now: u64) -> Option<Report> {
+        // lego may wait for many minutes with settings that the user has corrected or removed since.
+        if self
+            .pending_dns
+            .as_ref()
+            .is_some_and(|it| self.has_new_request(it))
+        {
+            (self.pending, self.pending_dns) = (None, None);
+        }
         let finished = self.pending.take_if(|pending| pending.is_finished());
         let outcome = match finished {
-            Some(finished) => finished.await.ok(),
+            Some(finished) => {
+                self.pending_dns = None;
+                finished.await.ok()
+            }
             None => None,
         };
         let report = outcome.and_then(|outcome| self.apply(outcome, node, now));
@@ -228,6 +268,7 @@ impl Orders {
 
     pub(super) fn forget(&mut self, host: &str) {
         self.tries.remove(host);
+        self.tried_requests.remove(host);
         self.renewals.remove(host);
         self.notified.remove(host);
     }

@@ -4,12 +4,15 @@
 mod authority;
 mod certificates;
 mod client;
+mod floating;
+mod floating_measured;
 mod proxy;
 pub(crate) mod reboots;
 mod routing;
 mod secrets;
 mod sleep;
 mod task;
+mod wildcards;
 
 use std::net::SocketAddr;
 use std::time::Duration;

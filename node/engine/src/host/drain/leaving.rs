@@ -80,6 +80,10 @@ impl Host {
         self.evacuate(ctx);
     }
 
+    pub(crate) const fn is_draining(&self) -> bool {
+        self.drain.draining
+    }
+
     pub(crate) const fn is_leaving(&self) -> bool {
         self.drain.is_leaving()
     }

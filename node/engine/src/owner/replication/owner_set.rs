@@ -20,7 +20,7 @@ use crate::owner::timers::Timer;
 use crate::owner::{Owner, zones};
 use crate::schedule::has_open_step;
 use crate::versions::{
-    knows_v2, knows_v3, knows_v4, knows_v7, knows_v8, knows_v9, knows_v11, knows_v14,
+    knows_v2, knows_v3, knows_v4, knows_v7, knows_v8, knows_v9, knows_v11, knows_v14, knows_v15,
 };
 
 impl Owner {
@@ -412,6 +412,7 @@ pub(in crate::owner) fn can_own(spec: &JobSpec, node: &NodeId, ctx: &Ctx<'_>) ->
         && (spec.replaces.is_none() || fixed(knows_v3))
         && (!needs_v8(spec, ctx) || fixed(knows_v8))
         && (!needs_v9(spec) || fixed(knows_v9))
+        && (spec.addresses().next().is_none() || fixed(knows_v15))
         && (!needs_v4(spec) || fixed(knows_v4))
         && (!spec.schedule.as_deref().is_some_and(has_open_step) || fixed(knows_v7))
         && (spec.version().is_none() || fixed(knows_v11))

@@ -297,3 +297,21 @@ spec: {podSelector: {}, policyTypes: [Ingress, Egress], egress: [{}], ingress: [
     );
     assert!(error(&text.replace("{port: 80}", "{port: 81}")).contains("not filtered"));
 }
+
+#[test]
+fn a_load_balancer_ip_becomes_the_address_of_one_workload() {
+    let app = |name: &str| {
+        format!(
+            "kind: Pod\nmetadata: {{name: {name}, labels: {{app: {name}}}}}\nspec: {{containers: [{{image: x}}]}}\n---\n\
+             kind: Service\nmetadata: {{name: {name}}}\n\
+             spec: {{type: LoadBalancer, loadBalancerIP: 10.0.0.9, selector: {{app: {name}}}, ports: [{{port: 53}}]}}\n"
+        )
+    };
+    let (jobs, warnings) = composed(&[app("a"), app("b")].join("---\n")).unwrap();
+    let addresses = jobs.iter().map(|it| String::from_iter(it.job.addresses()));
+    assert_eq!(Vec::from_iter(addresses), ["10.0.0.9", ""]);
+    assert!(
+        warnings.concat().contains("another workload has it"),
+        "{warnings:?}"
+    );
+}

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use starling_engine::trust::Roster;
 use starling_gossip::{LINK_LABEL, METERED, WIRELESS};
+use starling_placement::subnet::SUBNETS_LABEL;
 use starling_placement::{Capability, items};
 use starling_wire::NodeId;
-use starling_wire::labels::{INGRESS, ISOLATION};
+use starling_wire::labels::{INGRESS, INGRESS_ADDRESS, ISOLATION};
 use starling_wire::trust::{Action, NodeRole};
 
+use super::addresses;
 use super::features::NEEDS_LOG;
 use super::plan::{Plan, Step};
 use crate::case::{Latency, Machine};
@@ -61,6 +63,10 @@ impl Plan {
 
     fn setting(&self, verb: &str, key: &str) -> Option<u32> {
         self.steps.iter().find(|step| step.verb == verb)?.get(key)
+    }
+
+    fn has_addresses(&self) -> bool {
+        self.uses("address") || self.uses("ingress-address")
     }
 
     fn protocol(&self, node: usize) -> Option<u32> {
@@ -128,6 +134,12 @@ impl Plan {
         if node < 2 && protocol >= 9 {
             label(INGRESS, "yes");
         }
+        if self.has_addresses() && protocol >= 15 && !is("remote") {
+            label(SUBNETS_LABEL, addresses::SUBNETS);
+            if node < 2 && self.uses("ingress-address") {
+                label(INGRESS_ADDRESS, &addresses::OF_INGRESS.to_string());
+            }
+        }
         if is("metered") || is("wireless") {
             label(LINK_LABEL, if is("metered") { METERED } else { WIRELESS });
         }
@@ -155,6 +167,7 @@ impl Plan {
         world.trace_to(trace);
         world.name_machines();
         world.checks_consistency = true;
+        world.lan.is_on = self.has_addresses();
         world.fails =
             Some(|spec, index| spec.env.contains_key(super::job::FLAKY) && index % 3 == 0);
         world.busy = Duration::from_millis(self.setting("batched-input", "ms").unwrap_or(0).into());

@@ -29,6 +29,7 @@ impl Run<'_> {
             self.heal();
             self.wait(seconds * SECOND)?;
         }
+        self.unsettled.get_or_insert_default();
         self.join_removed();
         self.settle(|run| vec![("views", run.views())])?;
         self.remove_destroyed();

@@ -82,7 +82,7 @@ impl Run<'_> {
             _ if world.engine(node).is_none() => return None,
             "kill-daemon" => world.kill(node, false),
             "reload" => {
-                world.kill(node, false);
+                world.exit_for_reload(node);
                 world.boot(node);
             }
             "calibrate" => world.input(

@@ -61,6 +61,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Cluster, 20, "clock N ahead=0..300 rate=992..1008"),
     row(Kind::Cluster, 30, "batched-input ms=1..20"),
     row(Kind::Cluster, 30, "duplicates percent=1..5"),
+    row(Kind::Cluster, 20, "ingress-address"),
 
     row(Kind::Job, 70, "batch N count=1..16 cpu=100..1600 ms=10..20000"),
     row(Kind::Job, 100, "service N count=1..4 cpu=100..1600"),
@@ -94,6 +95,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(SERVICE, 45, "lost-after=5..15 holders=1..2"),
     row(SERVICE, 10, "keep"),
     row(SERVICE, 15, "each-node"),
+    row(SERVICE, 25, "address"),
     row(SERVICE, 40, "ready=1..4000"),
     row(UPDATED, 20, "stop-first"),
     row(UPDATED, 20, "max-unavailable=0..2"),

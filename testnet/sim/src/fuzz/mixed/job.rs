@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_placement::Priority;
+use starling_placement::{Priority, subnet};
 use starling_wire::after::{After, Condition};
 use starling_wire::job::{Partition, Reconcile};
 use starling_wire::sizing::{Bounds, PerformanceTarget, TargetSource};
@@ -203,6 +203,11 @@ fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
             dest: "input".into(),
             step: String::new(),
         }),
+        "address" => spec
+            .constraints
+            .push(subnet::constraint(super::addresses::of_job(
+                step.job.unwrap_or(0),
+            ))),
         "priority" => spec.sharing.priority = Priority::ALL.get(number as usize).copied(),
         "gpu" => spec.sharing.resources = [("gpu".into(), number)].into(),
         "after" => spec.after.push(After {

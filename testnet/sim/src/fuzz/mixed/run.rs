@@ -73,6 +73,8 @@ pub(super) struct Run<'a> {
     pub(super) demoted: BTreeMap<NodeId, bool>,
     pub(super) expelled: BTreeSet<NodeId>,
     pub(super) history: History,
+    /// `None` until the faults have ended.
+    pub(super) unsettled: Option<super::addresses::Unsettled>,
     /// The time of the first step that can keep a command from a node.
     pub(super) first_fault: Option<Time>,
     /// Features, and until when they are active.
@@ -103,6 +105,7 @@ impl Plan {
             demoted: BTreeMap::new(),
             expelled: BTreeSet::new(),
             history: History::default(),
+            unsettled: None,
             first_fault: None,
             active: Vec::new(),
             report: Report::default(),
@@ -182,6 +185,8 @@ impl Run<'_> {
             self.read_replies();
             self.drive_frameworks();
             self.check_safety()?;
+            let addresses = self.check_addresses();
+            self.record(addresses)?;
             self.active.retain(|(_, until)| *until > self.world.now());
             let running = self
                 .world

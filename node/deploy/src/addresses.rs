@@ -1,0 +1,75 @@
+//! The `loadBalancerIP` of a manifest is often meant for another network. Its pods then run without the address.
+
+use std::net::IpAddr;
+
+use starling_api::ClientError;
+use starling_jobfile::desired_jobs::DesiredJobs;
+use starling_placement::subnet::can_hold;
+use starling_spec::route::IpRange;
+
+use crate::Deployer;
+use crate::declare::if_supported;
+
+impl Deployer<'_> {
+    /// Removes the addresses for which the cluster would refuse a pod, with a warning.
+    pub(crate) async fn drop_unusable_addresses(
+        &self,
+        desired: &mut DesiredJobs,
+        is_deployer: bool,
+    ) -> Result<(), ClientError> {
+        if desired
+            .jobs
+            .iter()
+            .all(|one| one.job.addresses().next().is_none())
+        {
+            return Ok(());
+        }
+        let nodes = self.client.nodes().await?.items;
+        let used = if_supported(self.client.addresses().await)?
+            .map(|it| it.items)
+            .unwrap_or_default();
+        let projects = if_supported(self.client.projects().await)?
+            .unwrap_or_default()
+            .items;
+        for job in desired.jobs.iter_mut().map(|one| &mut one.job) {
+            let project = job.project.clone().unwrap_or_default();
+            let ranges = projects
+                .iter()
+                .filter(|it| it.name == project)
+                .flat_map(|it| &it.addresses);
+            let ranges: Vec<IpRange> = ranges.flat_map(|it| it.parse()).collect();
+            for address in job
+                .take_addresses()
+                .iter()
+                .flat_map(|it| it.parse::<IpAddr>())
+            {
+                let text = address.to_string();
+                let obstacle = match used.iter().find(|it| it.address == text) {
+                    Some(other) if other.is_foreign_to(&project) => {
+                        Some(format!("{} uses it", other.user()))
+                    }
+                    // An outage of its nodes must not take the address from a running service.
+                    Some(_) => None,
+                    None if !nodes
+                        .iter()
+                        .any(|it| can_hold(&it.labels, address) && crate::fits(job, it)) =>
+                    {
+                        Some(
+                            "no node that can run the pod and hold addresses is in its subnet"
+                                .to_owned(),
+                        )
+                    }
+                    None => (is_deployer && !ranges.iter().any(|it| it.contains(address)))
+                        .then(|| "it is not among the project's `--addresses`".to_owned()),
+                };
+                match obstacle {
+                    Some(cause) => self.warn(&format!(
+                        "`loadBalancerIP` {text} has no effect, because {cause}; the ports are published on the task's node"
+                    )),
+                    None => job.add_address(&text),
+                }
+            }
+        }
+        Ok(())
+    }
+}
