@@ -34,6 +34,9 @@ pub struct Group {
     /// See [`JobSpec::writes_in_minority`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) writes_in_minority: bool,
+    /// See [`JobSpec::volumes_without_backup`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) without_backup: Vec<String>,
 }
 
 /// An init step or a sidecar. Its files are in [`JobSpec::files`].
@@ -94,11 +97,15 @@ impl Group {
             reserved,
             version: None,
             writes_in_minority: false,
+            without_backup: Vec::new(),
         }
     }
 
     pub(crate) const fn is_default(&self) -> bool {
-        self.is_empty() && self.version.is_none() && !self.writes_in_minority
+        self.is_empty()
+            && self.version.is_none()
+            && !self.writes_in_minority
+            && self.without_backup.is_empty()
     }
 
     /// Whether the job has no steps.

@@ -151,6 +151,15 @@ impl crate::JobSpec {
     pub const fn set_writes_in_minority(&mut self, writes: bool) {
         self.group.writes_in_minority = writes;
     }
+
+    /// The volumes with the option `backup=false`.
+    pub fn volumes_without_backup(&self) -> &[String] {
+        &self.group.without_backup
+    }
+
+    pub fn set_volumes_without_backup(&mut self, volumes: Vec<String>) {
+        self.group.without_backup = volumes;
+    }
 }
 
 impl fmt::Display for CopyPolicy {

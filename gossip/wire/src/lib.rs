@@ -57,7 +57,7 @@ pub use starling_types::record::ContainerEngine;
 /// | 12 | leases and votes for the homes of volumes |
 /// | 13 | capacity for sleeping services |
 /// | 14 | suspensions, names and isolated projects in the membership log |
-/// | 15 | floating addresses, certificates with DNS challenges |
+/// | 15 | floating addresses, certificates with DNS challenges, backups |
 pub const PROTOCOL: u32 = 15;
 
 /// The former name of [`replicas`].

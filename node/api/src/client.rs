@@ -1,5 +1,6 @@
 //! A thin client: one method per endpoint.
 
+mod backups;
 mod batch;
 mod certificates;
 mod classes;

@@ -7,6 +7,7 @@
 mod address;
 #[doc(hidden)]
 pub mod authority;
+mod backup;
 mod batch;
 mod certificate;
 mod class;
@@ -58,6 +59,7 @@ pub mod whatif;
 mod why;
 
 pub use address::AddressView;
+pub use backup::*;
 pub use batch::*;
 pub use certificate::{AddCertificate, CertificateView, RemoveCertificate};
 pub use class::{

@@ -14,6 +14,7 @@
 mod addresses;
 mod apply;
 mod audit;
+mod backups;
 mod bind_mounts;
 mod certificates;
 mod chaos;
@@ -124,6 +125,8 @@ pub enum Command {
     Audit(audit::AuditArgs),
     Why(why::WhyArgs),
     Volume(volume::VolumeArgs),
+    Backup(backups::BackupArgs),
+    Restore(backups::RestoreArgs),
     Certificate(certificates::CertificateArgs),
     Secret(secrets::SecretArgs),
     Addresses(addresses::AddressesArgs),
@@ -183,6 +186,8 @@ impl Command {
                 Self::Audit(args) => audit::audit(args).await,
                 Self::Why(args) => why::why(args).await,
                 Self::Volume(args) => volume::volume(args).await,
+                Self::Backup(args) => backups::backup(args).await,
+                Self::Restore(args) => backups::restore(args).await,
                 Self::Certificate(args) => certificates::certificate(args).await,
                 Self::Secret(args) => secrets::secret(args).await,
                 Self::Addresses(args) => addresses::addresses(args).await,

@@ -1,6 +1,6 @@
 //! `starling volume`: manage named volumes.
 
-mod archive;
+pub(crate) mod archive;
 
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::process::ExitCode;

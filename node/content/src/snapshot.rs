@@ -6,7 +6,8 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -17,8 +18,8 @@ use starling_types::Digest;
 use crate::changes::{Changes, GRANULARITY, Stamp};
 use crate::extents::Extents;
 use crate::member::{Attributes, END, Member, padding};
-use crate::staging::{Staged, Staging, check};
-use crate::walk::{Found, Inode, walk};
+use crate::staging::{IdleFiles, Staged, Staging, check};
+use crate::walk::{Found, Inode, reopen, walk};
 use crate::{ContentError, Import, List, Store};
 
 /// Maximum number of files, directories and links. Each takes about 300 bytes of memory.
@@ -104,6 +105,12 @@ impl Snapshot {
         open().map_err(|error| ContentError::from_io("read", root, error))
     }
 
+    /// Call this before the first pass. Unless the files are stored, the snapshot ends with [`Self::stream`].
+    #[doc(hidden)]
+    pub const fn set_idle_files(&mut self, idle: IdleFiles) {
+        self.staging.idle = idle;
+    }
+
     /// Reads what has changed since the previous pass. With `is_frozen`, writers are waiting, so work that only
     /// shortens later passes is skipped.
     pub fn update(&mut self, is_frozen: bool) -> Result<Pass, ContentError> {
@@ -163,7 +170,10 @@ impl Snapshot {
                     _ => None,
                 };
                 let is_busy = !is_reliable || !stamp.is_older(BUSY_PERIOD, start);
-                Body::File(self.staging.read(file, meta.len(), is_busy, previous)?)
+                Body::File(
+                    self.staging
+                        .read(file, meta.len(), (is_busy, is_reliable), previous)?,
+                )
             }
         };
         let node = Node {
@@ -188,43 +198,143 @@ impl Snapshot {
     pub fn finish(mut self, top: &str) -> Result<(Digest, List), ContentError> {
         self.staging.release_retired();
         let mut archive = Import::manual(&self.store);
+        self.write(top, &mut archive, |_, _, staged, to| {
+            self.staging.write(staged, to)
+        })?;
+        archive.finish()
+    }
+
+    /// Writes the same archive without the store. The cause of an error has the kind `ResourceBusy` if a file that was
+    /// left in place has changed.
+    #[doc(hidden)]
+    pub fn stream(mut self, top: &str, mut to: impl Write) -> Result<(), ContentError> {
+        self.staging.release_retired();
+        self.write(top, &mut to, |(path, inode), node, staged, to| {
+            if !staged.is_in_place() {
+                return self.staging.stream(staged, None, to);
+            }
+            let changed = || {
+                io::Error::new(
+                    io::ErrorKind::ResourceBusy,
+                    "it has changed since the snapshot",
+                )
+            };
+            let verify = |file: &File| {
+                let meta = file.metadata()?;
+                ((meta.dev(), meta.ino()) == *inode && Stamp::of(&meta) == node.stamp)
+                    .then_some(())
+                    .ok_or_else(changed)
+            };
+            let file = reopen(&self.root, path).map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => changed(),
+                _ => error,
+            })?;
+            verify(&file)?;
+            self.staging.stream(staged, Some(&file), to)?;
+            verify(&file)
+        })
+    }
+
+    /// Writes an archive. `data` writes the data of each file.
+    fn write<W: Write>(
+        &self,
+        top: &str,
+        to: &mut W,
+        data: impl Fn(&(PathBuf, Inode), &Node, &Staged, &mut W) -> io::Result<()>,
+    ) -> Result<(), ContentError> {
         let mut first_names = HashMap::new();
-        for (path, inode) in &self.paths {
+        for found @ (path, inode) in &self.paths {
             let Some(node) = self.nodes.get(inode) else {
                 continue;
             };
             let first: &PathBuf = first_names.entry(inode).or_insert(path);
-            let first = (first != path).then(|| Path::new(top).join(first));
-            let written = self.write(node, &Path::new(top).join(path), first, &mut archive);
+            let header =
+                |member: Member<'_>| node.attributes.header(&Path::new(top).join(path), member);
+            let written = check(&self.staging.cancelled).and_then(|()| match &node.body {
+                Body::Directory => to.write_all(&header(Member::Directory)?),
+                Body::Symlink(target) => to.write_all(&header(Member::Symlink(target))?),
+                Body::File(_) if first != path => {
+                    to.write_all(&header(Member::HardLink(&Path::new(top).join(first)))?)
+                }
+                Body::File(staged) => {
+                    let extents = match self.holes {
+                        Holes::Keep => staged.extents.clone(),
+                        Holes::Fill => Extents::dense(staged.extents.len),
+                    };
+                    to.write_all(&header(Member::File(&extents))?)?;
+                    data(found, node, staged, to)?;
+                    to.write_all(padding(extents.bytes()))
+                }
+            });
             written.map_err(|error| ContentError::from_io("pack", self.root.join(path), error))?;
         }
-        archive.push(&END)?;
-        archive.finish()
+        to.write_all(&END)
+            .and_then(|()| to.flush())
+            .map_err(|error| ContentError::from_io("pack", &self.root, error))
     }
+}
 
-    fn write(
-        &self,
-        node: &Node,
-        path: &Path,
-        first_name: Option<PathBuf>,
-        to: &mut Import,
-    ) -> io::Result<()> {
-        check(&self.staging.cancelled)?;
-        let header = |member| node.attributes.header(path, member);
-        match (&node.body, &first_name) {
-            (Body::Directory, _) => to.push(&header(Member::Directory)?)?,
-            (Body::Symlink(target), _) => to.push(&header(Member::Symlink(target))?)?,
-            (Body::File(_), Some(first)) => to.push(&header(Member::HardLink(first))?)?,
-            (Body::File(staged), None) => {
-                let extents = match self.holes {
-                    Holes::Keep => staged.extents.clone(),
-                    Holes::Fill => Extents::dense(staged.extents.len),
-                };
-                to.push(&node.attributes.header(path, Member::File(&extents))?)?;
-                self.staging.write(staged, to)?;
-                to.push(padding(extents.bytes()))?;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::os::unix::fs::FileExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_stream_equals_the_stored_archive_and_detects_a_change_in_place() {
+        let [dir, cache] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        for (name, len) in [("small", 10), ("medium", 100_000), ("large", 3 << 20)] {
+            std::fs::write(
+                dir.path().join(name),
+                Vec::from_iter((0..len).map(|at| (at % 251) as u8)),
+            )
+            .unwrap();
+        }
+        let sparse = File::create(dir.path().join("sparse")).unwrap();
+        sparse.write_all_at(b"middle", 5 << 20).unwrap();
+        sparse.set_len(9 << 20).unwrap();
+        let snapshot = |bound, holes, idle| {
+            let store = Store::open(&cache.path().join(format!("{bound}")), bound).unwrap();
+            let mut snapshot = Snapshot::new(&store, dir.path(), holes, Arc::default()).unwrap();
+            snapshot.set_idle_files(idle);
+            snapshot.update(false).unwrap();
+            // The files are too new to count as idle.
+            for (path, inode) in snapshot.paths.iter().filter(|_| idle == IdleFiles::InPlace) {
+                if let Body::File(staged) = &mut snapshot.nodes.get_mut(inode).unwrap().body {
+                    let file = reopen(dir.path(), path).unwrap();
+                    *staged = snapshot
+                        .staging
+                        .read(&file, staged.extents.len, (false, true), None)
+                        .unwrap();
+                }
+            }
+            (store, snapshot)
+        };
+        for holes in [Holes::Keep, Holes::Fill] {
+            let (store, stored) = snapshot(1 << 30, holes, IdleFiles::Stored);
+            let expected = Vec::from_iter(
+                stored
+                    .finish("v")
+                    .unwrap()
+                    .1
+                    .chunks
+                    .iter()
+                    .flat_map(|it| store.get(it.hash).unwrap()),
+            );
+            for idle in [IdleFiles::InPlace, IdleFiles::Copied] {
+                let mut bytes = Vec::new();
+                snapshot(0, holes, idle).1.stream("v", &mut bytes).unwrap();
+                assert!(bytes == expected, "{holes:?} {idle:?}");
             }
         }
-        Ok(())
+        let [in_place, copied] =
+            [IdleFiles::InPlace, IdleFiles::Copied].map(|it| snapshot(0, Holes::Keep, it).1);
+        sparse.set_len(10 << 20).unwrap();
+        let error = in_place.stream("v", io::sink()).unwrap_err();
+        assert!(
+            matches!(error, ContentError::Io { source, .. } if source.kind() == io::ErrorKind::ResourceBusy)
+        );
+        copied.stream("v", io::sink()).unwrap();
     }
 }

@@ -7,10 +7,10 @@
 //! | large and busy | a reflink | independent of its data |
 //! | the same without reflinks | a temporary copy | comparing all of it, and writing the blocks that differ |
 //!
-//! Temporary files have no name, so a crash leaves none behind.
+//! A snapshot that is streamed does not use the store: see [`IdleFiles`]. Temporary files have no name, so a crash leaves none behind.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _, Write};
 use std::num::NonZero;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -34,6 +34,17 @@ const COMPARED: usize = 128 << 10;
 /// Bytes written where a copy differs.
 const PATCHED: usize = 16 << 10;
 
+/// Where the data of large, idle files waits for the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IdleFiles {
+    /// In the store.
+    Stored,
+    /// In the files themselves. The archive fails if one of them changes before it is written.
+    InPlace,
+    /// In reflinks or temporary copies while the disk has space, and otherwise in place.
+    Copied,
+}
+
 /// The data of a file as it was read.
 #[derive(Debug)]
 pub(crate) struct Staged {
@@ -41,8 +52,15 @@ pub(crate) struct Staged {
     location: Location,
 }
 
+impl Staged {
+    pub(crate) const fn is_in_place(&self) -> bool {
+        matches!(self.location, Location::InPlace)
+    }
+}
+
 #[derive(Debug)]
 enum Location {
+    InPlace,
     /// At this offset of the spool.
     Spool(u64),
     /// One chunk for each window.
@@ -63,6 +81,7 @@ struct Copy {
 pub(crate) struct Staging {
     store: Store,
     holes: Holes,
+    pub(crate) idle: IdleFiles,
     spool: File,
     spooled: u64,
     /// The directory in which reflinks are created; none once that has failed.
@@ -84,6 +103,7 @@ impl Staging {
             spool: store.temporary_file()?,
             store: store.clone(),
             holes,
+            idle: IdleFiles::Stored,
             spooled: 0,
             reflinks: Some(root),
             slots: Arc::default(),
@@ -101,17 +121,13 @@ impl Staging {
         &mut self,
         file: &File,
         len: u64,
-        is_busy: bool,
+        (is_busy, is_reliable): (bool, bool),
         previous: Option<Staged>,
     ) -> io::Result<Staged> {
         let mut extents = Extents::of(file, len)?;
         if len < MIN_SPLIT_SIZE {
             let extents = Extents::dense(len);
-            let offset = self.spooled;
-            self.spool
-                .write_all_at(&read_window(file, &extents.ranges)?, offset)?;
-            self.spooled += len;
-            let location = Location::Spool(offset);
+            let location = self.add_to_spool(file, &extents)?;
             return Ok(Staged { extents, location });
         }
         if self.holes == Holes::Fill {
@@ -126,18 +142,76 @@ impl Staging {
             }
             other => (None, other),
         };
+        let is_busy = is_busy || self.idle == IdleFiles::Copied;
         let location = match copy {
             None if is_busy && extents.bytes() >= WINDOW => self.new_copy(file, &extents)?,
             copy => copy.map(Location::Copy),
         };
         let location = match location {
             Some(location) => location,
-            None => Location::Store(self.chunks(file, &extents)?),
+            None if self.idle == IdleFiles::Stored => Location::Store(self.chunks(file, &extents)?),
+            None if is_busy && self.store.has_disk_space(extents.bytes()) => {
+                self.add_to_spool(file, &extents)?
+            }
+            None if is_reliable => Location::InPlace,
+            None => {
+                return Err(io::Error::new(
+                    io::ErrorKind::StorageFull,
+                    "the data directory has no space for a copy of this changing file",
+                ));
+            }
         };
         if let Location::Copy(copy) = &location {
             update(&copy.file, file, &extents, &self.cancelled)?;
         }
         Ok(Staged { extents, location })
+    }
+
+    fn add_to_spool(&mut self, file: &File, extents: &Extents) -> io::Result<Location> {
+        let location = Location::Spool(self.spooled);
+        for window in extents.windows() {
+            check(&self.cancelled)?;
+            let bytes = read_window(file, &window)?;
+            self.spool.write_all_at(&bytes, self.spooled)?;
+            self.spooled += bytes.len() as u64;
+        }
+        Ok(location)
+    }
+
+    /// Writes the data of a file. `original` is needed if the data is in place.
+    pub(crate) fn stream(
+        &self,
+        staged: &Staged,
+        original: Option<&File>,
+        to: &mut dyn Write,
+    ) -> io::Result<()> {
+        let (mut end, mut read) = (0, 0);
+        let fill = |len: u64, to: &mut dyn Write| {
+            io::copy(
+                &mut io::repeat(0).take(if self.holes == Holes::Fill { len } else { 0 }),
+                to,
+            )
+        };
+        for window in staged.extents.windows() {
+            check(&self.cancelled)?;
+            let bytes = match (&staged.location, original) {
+                (Location::Spool(offset), _) => {
+                    let mut bytes =
+                        vec![0; window.iter().map(|it| (it.end - it.start) as usize).sum()];
+                    self.spool.read_exact_at(&mut bytes, offset + read)?;
+                    bytes
+                }
+                (Location::Reflink(copy) | Location::Copy(copy), _) => {
+                    read_window(&copy.file, &window)?
+                }
+                (Location::InPlace, Some(file)) => read_window(file, &window)?,
+                _ => return Err(io::ErrorKind::Unsupported.into()),
+            };
+            fill(window[0].start - end, to)?;
+            to.write_all(&bytes)?;
+            (end, read) = (window[0].end, read + bytes.len() as u64);
+        }
+        fill(staged.extents.len - end, to).map(drop)
     }
 
     /// A reflink, or else an empty temporary file; none if descriptors or disk space are short.
@@ -184,6 +258,7 @@ impl Staging {
                 self.spool.read_exact_at(&mut bytes, *offset)?;
                 return Ok(to.push(&bytes)?);
             }
+            Location::InPlace => return Err(io::ErrorKind::Unsupported.into()),
             Location::Store(chunks) => chunks,
             Location::Reflink(copy) | Location::Copy(copy) => {
                 read = self.chunks(&copy.file, extents)?;

@@ -62,6 +62,13 @@ fn open(parent: &File, name: &OsStr, flags: OFlags) -> io::Result<File> {
     }
 }
 
+/// Opens a file that an earlier traversal has found.
+pub(crate) fn reopen(root: &Path, path: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
+    path.iter()
+        .try_fold(File::open(root)?, |parent, name| open(&parent, name, flags))
+}
+
 /// Visits `root` and everything below it in name order, each directory before its entries. Sockets, pipes and devices
 /// are skipped. Returns false if an entry disappeared during the traversal.
 pub(crate) fn walk(

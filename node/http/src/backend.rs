@@ -1,6 +1,8 @@
 //! The interface between the HTTP server and the rest of the daemon. Tests run the real server with a fake backend.
 
 #[doc(hidden)]
+pub mod backups;
+#[doc(hidden)]
 pub mod certificates;
 #[doc(hidden)]
 pub mod contention;
@@ -559,6 +561,12 @@ pub trait Backend: Send + Sync + 'static {
     /// `None` if the backend has only the problems that its lists show.
     #[doc(hidden)]
     fn problems(&self) -> Option<&dyn problems::Problems> {
+        None
+    }
+
+    /// `None` if the backend makes no backups.
+    #[doc(hidden)]
+    fn cluster_backups(&self) -> Option<&dyn backups::Backups> {
         None
     }
 

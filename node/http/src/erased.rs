@@ -18,6 +18,7 @@ use starling_content::{Part, Store};
 use starling_spec::JobSpec;
 use starling_types::NodeId;
 
+use crate::backend::backups::Backups;
 use crate::backend::certificates::Certificates;
 use crate::backend::problems::Problems;
 use crate::backend::projects::Projects;
@@ -34,6 +35,7 @@ macro_rules! erased_backend {
             fn store(&self) -> &Store;
             fn declarations(&self) -> Option<&dyn Projects>;
             fn problems(&self) -> Option<&dyn Problems>;
+            fn cluster_backups(&self) -> Option<&dyn Backups>;
             fn dns_certificates(&self) -> Option<&dyn Certificates>;
             $(fn $method(&self, $($argument: $type),*) -> Reply<'_, $output>;)*
         }
@@ -45,6 +47,10 @@ macro_rules! erased_backend {
 
             fn declarations(&self) -> Option<&dyn Projects> {
                 Backend::declarations(self)
+            }
+
+            fn cluster_backups(&self) -> Option<&dyn Backups> {
+                Backend::cluster_backups(self)
             }
 
             fn dns_certificates(&self) -> Option<&dyn Certificates> {

@@ -94,6 +94,7 @@ fn collected(describes: bool) -> OpenApiRouter<App> {
         .merge(lifecycle::routes())
         .merge(batch::routes())
         .merge(crate::routes::users::routes())
+        .merge(crate::routes::backups::routes())
         .merge(crate::routes::certificates::routes())
         .merge(crate::routes::secrets::routes())
         .routes(routes!(status::show))

@@ -41,11 +41,106 @@ pub(crate) fn into_request(
     }
 }
 
+/// A volume string's source, its options, and the rest from `before=`.
+fn split_options(text: &str) -> (&str, Vec<&str>, &str) {
+    let start = [":before=", ",before="]
+        .iter()
+        .filter_map(|it| text.find(it))
+        .min();
+    let (head, command) = text.split_at(start.unwrap_or(text.len()));
+    match head
+        .rsplit_once(':')
+        .filter(|(_, last)| !last.starts_with('/'))
+    {
+        Some((source, options)) => (
+            source,
+            options.split(',').collect(),
+            command.get(1..).unwrap_or_default(),
+        ),
+        None => (head, Vec::new(), command.get(1..).unwrap_or_default()),
+    }
+}
+
+fn join_options<'a>(source: &str, mut options: Vec<&'a str>, command: &'a str) -> String {
+    options.extend(Some(command).filter(|it| !it.is_empty()));
+    match options.is_empty() {
+        true => source.to_owned(),
+        false => format!("{source}:{}", options.join(",")),
+    }
+}
+
+/// Removes the option `backup` from `volumes`, and returns the names of those with `backup=false`.
+pub(crate) fn take_backup_options(volumes: &mut [String]) -> Result<Vec<String>, ApiError> {
+    let mut names = std::collections::BTreeSet::new();
+    for volume in volumes {
+        let (source, mut options, command) = split_options(volume);
+        let name = source.split(':').next().unwrap_or_default();
+        let Some(option) = options
+            .extract_if(.., |it| it.starts_with("backup="))
+            .last()
+        else {
+            continue;
+        };
+        if !starling_spec::volumes::is_name(name)
+            || !["backup=true", "backup=false"].contains(&option)
+        {
+            return Err(ApiError::invalid(
+                "volumes",
+                "`backup` has an unknown value, or is not on a named volume",
+                "write NAME:/PATH:backup=false",
+            ));
+        }
+        names.extend((option == "backup=false").then(|| name.to_owned()));
+        *volume = join_options(source, options, command);
+    }
+    Ok(names.into_iter().collect())
+}
+
+/// The inverse of [`take_backup_options`].
+pub(crate) fn add_backup_options(names: &[String], volumes: &mut [String]) {
+    for volume in volumes {
+        let (source, mut options, command) = split_options(volume);
+        if names
+            .iter()
+            .any(|name| source.split(':').next() == Some(name))
+        {
+            options.push("backup=false");
+            *volume = join_options(source, options, command);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use starling_api::JobRequest;
 
     use super::super::{request_from_spec, spec_from_request};
+
+    #[test]
+    fn the_backup_option_round_trips_beside_others() {
+        for (image, volume) in [
+            (None, "db:backup=false"),
+            (
+                None,
+                "db:copies=1,every=15m,backup=false,before=echo a:b,backup=true",
+            ),
+            (Some("db:1"), "db:/db:backup=false"),
+            (Some("db:1"), "db:/db:ro,backup=false"),
+        ] {
+            let request = JobRequest {
+                image: image.map(Into::into),
+                volumes: vec![volume.into()],
+                ..JobRequest::new(["true"])
+            };
+            let spec = spec_from_request(request).unwrap();
+            let stored = starling_types::codec::encode(&spec);
+            let spec: starling_spec::JobSpec =
+                starling_types::codec::decode_shared(&stored, stored.len()).unwrap();
+            assert_eq!(spec.volumes_without_backup(), ["db"]);
+            assert_eq!(spec.volume_copies.is_empty(), !volume.contains("copies"));
+            assert_eq!(request_from_spec(&spec).volumes, [volume]);
+        }
+    }
 
     #[test]
     fn copy_policies_round_trip_in_volume_strings() {
@@ -75,6 +170,8 @@ mod tests {
             "/srv:/srv:copies=1",
             "db:/db:lost=empty,copies=1",
             "db:/db:copies=9",
+            "db:/db:backup=no",
+            "/srv:/srv:backup=false",
             "db:/db:partition=keep",
             "db:/db:lost_after=1m,partition=go",
         ] {

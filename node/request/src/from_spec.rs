@@ -165,6 +165,7 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
         spec.writes_in_minority(),
         &mut shared.volumes,
     );
+    copies::add_backup_options(spec.volumes_without_backup(), &mut shared.volumes);
     let (init_steps, sidecars) = group::into_request(spec, &mut policies);
     let SharedFields {
         memory,

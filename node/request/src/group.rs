@@ -26,9 +26,13 @@ pub(crate) fn apply(
     for sidecar in sidecars {
         steps.push(step(sidecar, true, spec)?);
     }
-    let writes_in_minority = spec.writes_in_minority();
+    let (writes_in_minority, without_backup) = (
+        spec.writes_in_minority(),
+        spec.volumes_without_backup().to_vec(),
+    );
     spec.group = Group::new(steps, spec.need);
     spec.set_writes_in_minority(writes_in_minority);
+    spec.set_volumes_without_backup(without_backup);
     let reserved = spec.group.reserved;
     for (key, is_conflict) in [
         ("cpu", reserved.cpu > 0 && spec.sizing.cpu.is_some()),

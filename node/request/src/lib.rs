@@ -202,6 +202,7 @@ fn convert(request: JobRequest) -> Result<JobSpec, ApiError> {
         networks,
         engine,
     };
+    let without_backup = copies::take_backup_options(&mut shared.volumes)?;
     let (volume_copies, writes_in_minority) = copies::from_request(&mut shared.volumes)?;
     let container = container::from_request(container_fields, &mut shared, vm.is_some())?;
     let cpu = cpu.as_ref().map(|cpu| cpu.cpu_millis("cpu")).transpose()?;
@@ -322,6 +323,7 @@ fn convert(request: JobRequest) -> Result<JobSpec, ApiError> {
         original: None,
     };
     spec.set_writes_in_minority(writes_in_minority);
+    spec.set_volumes_without_backup(without_backup);
     spec.sharing.each_node = on == Some(RunsOn::EachNode) && spec.schedule.is_none();
     let reservation = request.clone().unwrap_or_default();
     let sharing = SharingFields {

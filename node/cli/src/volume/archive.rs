@@ -234,7 +234,7 @@ async fn load(
 }
 
 /// Does `work` with a progress bar, which is hidden unless standard error is a terminal. None after Ctrl-C.
-async fn with_progress<T>(
+pub(crate) async fn with_progress<T>(
     work: impl AsyncFnOnce(&ProgressBar) -> Result<T, CliError>,
 ) -> Result<Option<T>, CliError> {
     let (mut stop, bar) = (Stop::new()?, ProgressBar::new(0));
@@ -251,7 +251,7 @@ async fn with_progress<T>(
     result
 }
 
-fn show(bar: &ProgressBar, step: &str, bytes: u64, total: u64) {
+pub(crate) fn show(bar: &ProgressBar, step: &str, bytes: u64, total: u64) {
     bar.set_message(output::plain(step));
     bar.set_length(total);
     bar.set_position(bytes);

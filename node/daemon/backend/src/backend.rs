@@ -486,6 +486,10 @@ impl Backend for Cluster {
         Some(self)
     }
 
+    fn cluster_backups(&self) -> Option<&dyn starling_http::backend::backups::Backups> {
+        Some(self)
+    }
+
     fn dns_certificates(&self) -> Option<&dyn Certificates> {
         Some(self)
     }

@@ -127,7 +127,7 @@ impl Projects for Cluster {
 }
 
 impl Cluster {
-    async fn write(&self, change: Change) -> Result<(), ApiError> {
+    pub(crate) async fn write(&self, change: Change) -> Result<(), ApiError> {
         let written = self
             .local
             .handle
@@ -280,7 +280,7 @@ impl Cluster {
     }
 
     /// Waits until a second node has the files of a service's new job.
-    async fn copy_files(&self, name: Name) {
+    pub(crate) async fn copy_files(&self, name: Name) {
         loop {
             let name = name.clone();
             let job = move |engine: &Engine| {

@@ -9,6 +9,7 @@ mod anonymous_volumes;
 mod attempts;
 mod backend;
 mod backlog;
+mod backups;
 mod batch;
 mod certificates;
 mod checks;
@@ -61,6 +62,7 @@ use starling_transfer::Contents;
 use starling_trust::join::Membership;
 use starling_wire::NodeId;
 
+pub use backups::BackupService;
 pub use exec::Sessions;
 pub use forget::forget;
 pub use keys::Keys;

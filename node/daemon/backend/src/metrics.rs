@@ -1,6 +1,7 @@
 //! This node's metrics in the Prometheus text format. By its conventions, names that end in `_total` are counters,
 //! which never decrease while the process runs.
 
+mod backups;
 mod ingress;
 mod jobs;
 mod services;
@@ -21,6 +22,7 @@ use starling_local::latency::Latency;
 use starling_net::{ClassStats, NetStats};
 use starling_views::dates::Dates;
 
+pub(crate) use backups::backups;
 pub(crate) use services::service_connections;
 
 /// Renders the metrics. `residents` are the tasks on this node.

@@ -32,6 +32,7 @@ use super::metrics;
 pub struct NodeService {
     pub handle: Handle,
     pub keys: crate::Keys,
+    pub backups: crate::BackupService,
     pub reserved_hosts: crate::ReservedHosts,
     /// The output of this node's tasks.
     pub logs: Logs,
@@ -172,7 +173,9 @@ impl NodeService {
                 dates,
             )
         };
-        Ok(self.read(text).await? + &connections)
+        Ok(self.read(text).await?
+            + &connections
+            + &metrics::backups(self.backups.last_state(), self.date_ms()))
     }
 }
 

@@ -85,9 +85,15 @@ async fn notify(cluster: &Cluster, outboxes: &[mpsc::Sender<Notification>], dela
     // Notifications that another node should send, with their creation times.
     let mut left: Vec<(Instant, Notification)> = Vec::new();
     let mut poll = tokio::time::interval(delay / 2);
+    let mut backups = tokio::time::interval(delay * 3);
+    backups.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut events = follow(cluster).await;
     loop {
         tokio::select! {
+            _ = backups.tick() => if let Ok(Some(state)) = cluster.backup_state().await {
+                let problem = state.problem(cluster.local.date_ms());
+                problems.observe_backups(problem.map(|it| it.text), Instant::now());
+            },
             event = events.next() => match event {
                 Some(Ok(event)) => {
                     let failure = match (&event.job, event.kind) {

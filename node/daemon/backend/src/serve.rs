@@ -37,14 +37,14 @@ const FAULT_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Serves calls until the channel closes. Each runs in its own Tokio task; the network layer limits their number.
 pub fn serve(
-    local: NodeService,
+    cluster: crate::Cluster,
     mut calls: mpsc::Receiver<IncomingCall>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         while let Some(call) = calls.recv().await {
-            let local = local.clone();
+            let cluster = cluster.clone();
             tokio::spawn(async move {
-                let mut reply = call.reply;
+                let (local, mut reply) = (&cluster.local, call.reply);
                 match codec::decode_shared::<PeerRequest>(&call.request, MAX_REQUEST) {
                     Ok(request)
                         if local.faults.silences(call.from) && !request.is_fault_control() =>
@@ -53,7 +53,7 @@ pub fn serve(
                         let _ =
                             tokio::time::timeout(FAULT_SILENCE_TIMEOUT, reply.caller_gone()).await;
                     }
-                    Ok(request) => authorise(&local, call.from, request, reply).await,
+                    Ok(request) => authorise(&cluster, call.from, request, reply).await,
                     Err(error) => {
                         tracing::debug!(from = %call.from.short(), %error, "cannot decode a peer request");
                         let error = ApiError::new(
@@ -69,12 +69,13 @@ pub fn serve(
 }
 
 /// Serves a request for as long as the caller is permitted to make it.
-async fn authorise(local: &NodeService, from: NodeId, request: PeerRequest, reply: CallReply) {
+async fn authorise(cluster: &crate::Cluster, from: NodeId, request: PeerRequest, reply: CallReply) {
+    let local = &cluster.local;
     let volumes = local.volumes.clone();
     let is_sending = move |volume: &str| volumes.transfer(volume, from).is_some();
     match Permit::new(&local.handle, from, &request, is_sending).await {
         Ok(permit) => tokio::select! {
-            () = dispatch(local, (from, permit.access), request, reply) => {}
+            () = dispatch(cluster, (from, permit.access), request, reply) => {}
             () = permit.clone().revoked() => {}
         },
         // A chunk list has no error format. An empty one makes the caller try another node.
@@ -164,11 +165,12 @@ plain_calls! {
 }
 
 async fn dispatch(
-    local: &NodeService,
+    cluster: &crate::Cluster,
     (from, access): (NodeId, Access),
     request: PeerRequest,
     reply: CallReply,
 ) {
+    let local = &cluster.local;
     let (contents, is_full) = (&local.contents, access == Access::Full);
     match request {
         // The cache may still have a volume's earlier copies, whose names every node knows.
@@ -193,6 +195,7 @@ async fn dispatch(
             let node = local.for_ingress();
             local.ingress.answer_peer(&node, from, request, reply).await;
         }
+        PeerRequest::Backup(request) => Box::pin(cluster.answer_backup(request, reply)).await,
         PeerRequest::Secret(call) => send(reply, &local.secrets.answer(from, call).await).await,
         PeerRequest::Batch(job, request) => {
             let changed = local.batch(contents, Some(from), job, request);

@@ -117,12 +117,13 @@ impl Problems for Cluster {
                 .roster()
                 .borrow()
                 .is_admin(&self.net.node());
-            let (nodes, jobs, volumes, trust, secrets, Answer { items: parts, .. }) = futures::try_join!(
+            let (nodes, jobs, volumes, trust, secrets, backups, Answer { items: parts, .. }) = futures::try_join!(
                 self.nodes(),
                 self.jobs(),
                 self.volume_status(),
                 self.trust(),
                 self.local.secrets.status(),
+                self.backup_state(),
                 self.all_findings(declared)
             )?;
             let mut warnings = trust.problems();
@@ -130,6 +131,7 @@ impl Problems for Cluster {
                 warnings.retain(|text| own.problems.iter().all(|it| it.2 != *text));
             }
             let mut found = problems(&parts, &nodes.items, &jobs);
+            found.extend(backups.and_then(|it| it.problem(self.local.date_ms())));
             found.extend(crate::secrets::problems(
                 secrets,
                 &parts,

@@ -25,7 +25,7 @@ use provided::Provided;
 pub(crate) use stored::CertificateDir;
 
 /// Maximum number of certificates of each kind.
-const MAX: usize = 4_096;
+pub(crate) const MAX: usize = 4_096;
 /// Maximum size of a certificate file in bytes.
 const MAX_BYTES: u64 = 1 << 20;
 

@@ -22,11 +22,13 @@ mod schedule;
 mod start;
 mod traefik;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use tokio::sync::Semaphore;
 
 use acme::Challenges;
+use certificate::Certificate;
 use certificates::Certificates;
 pub use local::LocalNode;
 pub use manager::orderers;
@@ -54,6 +56,8 @@ struct Shared {
     challenges: Challenges,
     hosts: Hosts,
     lookup_permits: Semaphore,
+    /// The certificates of a backup, until the manager has stored them.
+    restored: std::sync::Mutex<BTreeMap<String, Certificate>>,
 }
 
 impl Default for Shared {
@@ -63,6 +67,7 @@ impl Default for Shared {
             certificates: Certificates::default(),
             challenges: Challenges::default(),
             hosts: Hosts::default(),
+            restored: std::sync::Mutex::default(),
             lookup_permits: Semaphore::new(MAX_CHALLENGE_LOOKUPS),
         }
     }
@@ -106,6 +111,36 @@ impl Ingress {
     pub fn ordered_certificates(&self) -> Vec<(String, u64)> {
         let ordered = self.certificates().ordered().into_iter();
         ordered.map(|(host, one)| (host, one.validity.1)).collect()
+    }
+
+    /// The key and the chain of each certificate from ACME, by host.
+    pub fn certificates_for_backup(&self) -> Vec<(String, String)> {
+        let ordered = self.certificates().ordered().into_iter();
+        ordered.map(|(host, one)| (host, one.pem.clone())).collect()
+    }
+
+    /// Adopts one of those, unless this node has a later one. The error is a message for users.
+    pub fn restore_certificate(&self, host: String, pem: String) -> Result<(), String> {
+        let (certificate, mut restored) = (Certificate::read(pem)?, self.restored());
+        let is_host = starling_wire::runtime::is_host(host.trim_start_matches("*."));
+        if !self.is_on()
+            || !is_host
+            || !certificate.is_for(&host)
+            || restored.len() >= certificates::MAX
+        {
+            return Err(
+                "the node is no ingress, or the certificate is for another host".to_owned(),
+            );
+        }
+        restored.insert(host, certificate);
+        Ok(())
+    }
+
+    fn restored(&self) -> MutexGuard<'_, BTreeMap<String, Certificate>> {
+        self.0
+            .restored
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// For each certificate with a DNS challenge: the version of its request, whether it is valid here, and its state.

@@ -119,6 +119,15 @@ impl CertificateManager {
             else {
                 continue;
             };
+            let (restored, all) = (
+                std::mem::take(&mut *self.ingress.restored()),
+                self.ingress.certificates(),
+            );
+            for (host, certificate) in restored {
+                if Some(certificate.validity) > all.ordered_for(&host).map(|it| it.validity) {
+                    store(&self.dir, all, host, certificate);
+                }
+            }
             let hosts = self.hosts();
             self.fetch_from(&others, &hosts).await;
             self.order(&name, me, &orderers, &hosts).await;

@@ -124,6 +124,28 @@ impl Problems {
         }));
     }
 
+    /// Updates the problem of the cluster's backups.
+    pub fn observe_backups(&mut self, problem: Option<String>, now: Instant) {
+        let mut news = std::mem::take(&mut self.news);
+        // A failure after a partial run is a new problem.
+        let kind = |text: &str| text.split(':').next().map(str::to_owned);
+        self.nodes.retain(|(_, what), known| {
+            *what != "backup"
+                || problem
+                    .as_ref()
+                    .is_none_or(|it| kind(it) == kind(&known.text))
+        });
+        self.update(
+            "cluster",
+            "backup",
+            problem,
+            "backups work again",
+            now,
+            &mut news,
+        );
+        self.news = news;
+    }
+
     /// Records that this node sends the notification.
     pub fn sent(&mut self, notification: &Notification) {
         if let Some(sent) = self.targets.get_mut(&notification.about) {
@@ -144,7 +166,7 @@ impl Problems {
             let there = matches!(node.state, NodeState::Alive | NodeState::Suspect);
             let away = (node.state == NodeState::Dead).then(|| format!("{name} is unreachable"));
             self.update(
-                node,
+                &node.id,
                 "away",
                 away,
                 &format!("{name} is reachable again"),
@@ -156,7 +178,7 @@ impl Problems {
             }
             let fault = node.storage_problem();
             self.update(
-                node,
+                &node.id,
                 "storage",
                 fault,
                 &format!("{name} can write to its disk again"),
@@ -165,7 +187,7 @@ impl Problems {
             );
             let resolved = format!("the clock of {name} is correct again");
             self.update(
-                node,
+                &node.id,
                 "clock",
                 clock_off(node),
                 &resolved,
@@ -175,22 +197,22 @@ impl Problems {
             let was_full = self.nodes.contains_key(&(node.id.clone(), "disk"));
             let full = node.disk_problem(if was_full { ENOUGH_DISK } else { LOW_DISK });
             let resolved = format!("the disk of {name} has enough free space again");
-            self.update(node, "disk", full, &resolved, now, &mut notifications);
+            self.update(&node.id, "disk", full, &resolved, now, &mut notifications);
         }
         notifications
     }
 
     fn update(
         &mut self,
-        node: &NodeView,
+        id: &str,
         what: &'static str,
         wrong: Option<String>,
         resolved: &str,
         now: Instant,
         notifications: &mut Vec<Notification>,
     ) {
-        let key = (node.id.clone(), what);
-        let about = about(&node.id, what);
+        let key = (id.to_owned(), what);
+        let about = about(id, what);
         let Some(text) = wrong else {
             let was_sent = self.nodes.remove(&key).is_some_and(|problem| problem.sent);
             notifications.extend(was_sent.then(|| Notification {

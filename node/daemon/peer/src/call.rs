@@ -77,7 +77,7 @@ macro_rules! nested {
     )*};
 }
 
-nested! { Content(ContentRequest), Ingress(IngressRequest), Secret(SecretCall), Volume(VolumeRequest) }
+nested! { Backup(crate::backup::BackupRequest), Content(ContentRequest), Ingress(IngressRequest), Secret(SecretCall), Volume(VolumeRequest) }
 
 calls! {
     PeerRequest:

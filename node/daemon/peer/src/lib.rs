@@ -4,6 +4,7 @@
 #![doc(hidden)]
 
 pub mod attempts;
+pub mod backup;
 pub mod batch;
 pub mod call;
 pub mod caller;
@@ -181,6 +182,8 @@ pub enum PeerRequest {
     JobsOf(NodeId),
     /// The hosts that projects are about to publish, as far as the node knows. Since version 14.
     PendingHosts,
+    /// A request about backups. Since version 15.
+    Backup(backup::BackupRequest),
 }
 
 /// A request to a node that stores a volume's data.
@@ -248,6 +251,7 @@ impl PeerRequest {
             | Self::Retarget(..)
             | Self::Unpin(_)
             | Self::Audit(_)
+            | Self::Backup(backup::BackupRequest::Inventory | backup::BackupRequest::HasData(_))
             | Self::Batch(..)
             | Self::Trigger(_)
             | Self::Secret(secrets::SecretCall::Offer(_) | secrets::SecretCall::Compare { .. })

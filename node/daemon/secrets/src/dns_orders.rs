@@ -62,18 +62,11 @@ impl TlsSecret {
 }
 
 /// Reads lines of `[export] NAME=VALUE`. An error repeats no part of the secret.
-fn variables(value: &[u8]) -> Result<BTreeMap<String, String>, ApiError> {
-    let invalid = |problem: &str| {
-        ApiError::invalid(
-            "secret",
-            problem,
-            "store the DNS provider's variables, which `lego dnshelp` lists",
-        )
-    };
+pub fn parse_variables(value: &[u8]) -> Result<BTreeMap<String, String>, String> {
     let text = str::from_utf8(value)
         .ok()
         .filter(|it| it.len() <= MAX_VARIABLES && !it.contains('\0'));
-    let text = text.ok_or_else(|| invalid("it is not UTF-8 text of at most 32 KiB"))?;
+    let text = text.ok_or("it is not UTF-8 text of at most 32 KiB")?;
     let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let pairs = lines.map(|(number, line)| {
@@ -89,13 +82,18 @@ fn variables(value: &[u8]) -> Result<BTreeMap<String, String>, ApiError> {
         };
         let (name, value) = pair
             .filter(|it| is_name(it.0))
-            .ok_or_else(|| invalid(&format!("line {number} is not NAME=VALUE")))?;
+            .ok_or_else(|| format!("line {number} is not NAME=VALUE"))?;
         let unquoted = ['"', '\'']
             .into_iter()
             .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
         Ok((name.to_owned(), unquoted.unwrap_or(value).to_owned()))
     });
     pairs.collect()
+}
+
+fn variables(value: &[u8]) -> Result<BTreeMap<String, String>, ApiError> {
+    let remedy = "store the DNS provider's variables, which `lego dnshelp` lists";
+    parse_variables(value).map_err(|problem| ApiError::invalid("secret", problem, remedy))
 }
 
 fn check(request: &AddCertificate) -> Result<(), ApiError> {
@@ -150,7 +148,11 @@ fn orders(survey: &Survey) -> Vec<&Entry> {
 
 impl Secrets {
     /// Gives this admin a value, as a new holder would get it.
-    async fn read_value(&self, survey: &Survey, entry: &Entry) -> Result<Value, ApiError> {
+    pub(crate) async fn read_value(
+        &self,
+        survey: &Survey,
+        entry: &Entry,
+    ) -> Result<Value, ApiError> {
         let (id, me, holders) = (entry.id.clone(), self.0.node.me, survey.holders(&entry.id));
         if holders.contains(&me) {
             return self.blocking(move |shared| shared.catalog.value(&id)).await;

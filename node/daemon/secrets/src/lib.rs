@@ -17,6 +17,7 @@
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 
+mod backups;
 mod call;
 mod catalog;
 mod certificates;
@@ -61,10 +62,11 @@ use starling_types::codec;
 use starling_types::ids::{NodeId, TaskId};
 use starling_views::views::node_ref;
 
+pub use backups::{SavedSecret, SecretsForBackup};
 use catalog::Catalog;
 pub use certificates::TlsSecret;
 use copies::Copies;
-pub use dns_orders::DnsOrder;
+pub use dns_orders::{DnsOrder, parse_variables};
 pub use error::SecretError;
 pub use recovery::Restored;
 pub use report::SecretsStatus;
@@ -250,7 +252,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn random<const N: usize>() -> Result<[u8; N], SecretError> {
+pub fn random<const N: usize>() -> Result<[u8; N], SecretError> {
     let mut bytes = [0; N];
     let filled = rand::TryRng::try_fill_bytes(&mut rand::rngs::SysRng, &mut bytes);
     filled.map_err(|_| SecretError::NoRandomness)?;

@@ -206,7 +206,7 @@ impl Secrets {
     }
 
     /// Stores a new version, and returns the nodes that have it.
-    async fn add(
+    pub(crate) async fn add(
         &self,
         survey: &Survey,
         entry: Entry,

@@ -8,7 +8,7 @@ use rand::SeedableRng;
 use rand_chacha::ChaCha12Rng;
 use starling_api::CHAOS_LABEL;
 use starling_backend::{
-    Cluster, Keys, NodeService, ReservedHosts, Sessions, forget, notify, serve,
+    BackupService, Cluster, Keys, NodeService, ReservedHosts, Sessions, forget, notify, serve,
 };
 use starling_cli::CliError;
 use starling_driver::Journal;
@@ -152,6 +152,10 @@ pub(super) async fn run(
     };
     let local = NodeService {
         keys: Keys::default(),
+        backups: BackupService::open(
+            data.path(),
+            crate::cli::LOADED_CONFIG.get().cloned().unwrap_or_default(),
+        ),
         reserved_hosts: ReservedHosts::default(),
         audit: audit.clone(),
         api: ApiAddress {
@@ -383,7 +387,8 @@ impl Services {
             tokio::spawn(keep(contents.clone())),
             tokio::spawn(keep_declared(contents.clone())),
             tokio::spawn(keep_images(contents.clone())),
-            tokio::spawn(serve(local, calls)),
+            tokio::spawn(cluster.clone().schedule_backups(timeouts.notify * 3)),
+            tokio::spawn(serve(cluster.clone(), calls)),
         ];
         let doors = doors.map(|doors| tokio::spawn(doors.serve(cluster.local.for_ingress())));
         let others = looking.into_iter().chain(others).chain(doors).collect();

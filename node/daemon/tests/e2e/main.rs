@@ -6,6 +6,7 @@
 mod addresses;
 mod admission;
 mod api;
+mod backups;
 mod bad_input;
 mod boards;
 mod browser;

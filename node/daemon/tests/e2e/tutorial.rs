@@ -19,7 +19,7 @@ const NODES: usize = 3;
 const VOLUME: &str = "counter";
 /// Stands for the page's floating address in the test network.
 const ADDRESS: &str = "192.0.2.50";
-const PROGRAMS: [&str; 3] = ["redis-server", "python3", "curl"];
+const PROGRAMS: [&str; 4] = ["restic", "redis-server", "python3", "curl"];
 
 /// A block of commands, with its directive and the output that the page shows for it.
 #[derive(Debug, Default, PartialEq, Eq)]

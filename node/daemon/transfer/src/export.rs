@@ -105,8 +105,9 @@ impl Contents {
         &self,
         offers: &[(NodeId, Offer)],
         wanted: &ExportSource,
-        (what, task): (String, TaskId),
+        (what, task): (String, impl Into<Option<TaskId>>),
     ) -> Result<(Digest, Offer), String> {
+        let task = task.into();
         let mut problem = format!("{what}: no reachable node has it");
         for (at, (holder, offer)) in offers.iter().enumerate() {
             // Wait longer for the last holder, which may come back.
@@ -118,7 +119,7 @@ impl Contents {
             };
             let label = Label {
                 job: None,
-                task: Some(task),
+                task,
                 what: what.clone(),
                 from: Some(*holder),
             };
@@ -201,7 +202,7 @@ impl Contents {
     }
 
     /// Stores an image or file as content, unless an earlier export is still complete.
-    async fn make(&self, wanted: &ExportSource, id: &str) -> Result<Digest, String> {
+    pub(crate) async fn make(&self, wanted: &ExportSource, id: &str) -> Result<Digest, String> {
         // Run one export at a time, because each saturates the disk.
         let mut made = self.shared.exported.lock().await;
         let offer = self.offer(wanted).await.filter(|offer| offer.id == id);

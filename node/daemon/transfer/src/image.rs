@@ -72,6 +72,24 @@ impl Contents {
         (found.collect(), is_complete)
     }
 
+    /// Brings the archive of an image into the store. It has the name as its tag, if some node has the image under it.
+    pub async fn image_content(&self, name: &str, id: &str) -> Result<Hold, String> {
+        for wanted in [name, id].map(|it| ExportSource::Image(it.to_owned())) {
+            if self.offer(&wanted).await.is_some_and(|it| it.id == id) {
+                return Ok(self.store().hold_transient(self.make(&wanted, id).await?));
+            }
+            let mut offers = self.offers(&wanted).await;
+            offers.retain(|(_, offer)| offer.id == id);
+            if !offers.is_empty() {
+                let (content, _) = self
+                    .fetch_from(&offers, &wanted, (format!("image {name}"), None::<TaskId>))
+                    .await?;
+                return Ok(self.store().hold_transient(content));
+            }
+        }
+        Err("no reachable admin node has it".to_owned())
+    }
+
     /// Copies `image`, a name or an ID, from another node. Events call it `label`.
     async fn bring(&self, label: &str, image: &str, task: TaskId) -> Result<bool, String> {
         let wanted = ExportSource::Image(image.to_owned());

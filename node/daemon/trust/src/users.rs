@@ -262,19 +262,7 @@ impl Authority for Users {
     }
 
     fn users(&self) -> Vec<UserView> {
-        let (roster, now) = (self.roster(), self.now());
-        let states = roster
-            .credentials()
-            .values()
-            .filter(|it| is_listed(it, now));
-        let users = states.map(|state| {
-            let mut user = view(&state.credential, state.key.is_some());
-            user.issuer = Some(issuer(&roster, &state.issuer));
-            user
-        });
-        let mut users: Vec<_> = users.collect();
-        users.sort_by(|a, b| a.name.cmp(&b.name));
-        users
+        listed(&self.roster(), self.now())
     }
 
     fn add_user(&self, request: AddUser) -> Pending<'_, AddedUser> {
@@ -292,6 +280,22 @@ impl Authority for Users {
     fn audit(&self, query: AuditQuery) -> Pending<'_, Answer<AuditRecord>> {
         self.merged_audit(query).boxed()
     }
+}
+
+/// The users whose credentials are valid, by name.
+pub fn listed(roster: &Roster, now: Time) -> Vec<UserView> {
+    let states = roster
+        .credentials()
+        .values()
+        .filter(|it| is_listed(it, now));
+    let users = states.map(|state| {
+        let mut user = view(&state.credential, state.key.is_some());
+        user.issuer = Some(issuer(roster, &state.issuer));
+        user
+    });
+    let mut users: Vec<_> = users.collect();
+    users.sort_by(|a, b| a.name.cmp(&b.name));
+    users
 }
 
 /// The secret has 256 random bits, so its hash needs neither a salt nor a comparison in constant time.

@@ -1,5 +1,6 @@
 //! Export and import of volumes on their home. Archives travel between nodes as content.
 
+mod backups;
 mod streams;
 
 use std::io::{self, BufWriter};
@@ -25,7 +26,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::VolumeTransfers;
 use super::capture::{CaptureError, before_commands};
 use super::copies::Chunks;
-use streams::{Counted, PieceReader, PieceWriter};
+pub use streams::PieceReader;
+use streams::{Counted, PieceWriter};
 
 /// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -122,9 +124,9 @@ impl Reporter {
 /// An import that has been validated.
 struct Plan {
     archive: VolumeArchive,
-    content: Digest,
     force: bool,
-    _hold: Hold,
+    /// Whether this node becomes the volume's home.
+    is_home: bool,
 }
 
 impl VolumeTransfers {
@@ -148,7 +150,11 @@ impl VolumeTransfers {
                     let plan =
                         service.plan_import(volume, (content, from), (kind, force), &reporter);
                     let imported = match reporter.cancellable(plan).await {
-                        Ok(plan) => service.import_volume(plan, &reporter).await,
+                        Ok((plan, _hold)) => {
+                            service
+                                .import_volume(plan, service.counted(content), &reporter)
+                                .await
+                        }
                         Err(error) => Err(error),
                     };
                     reporter.finish(imported).await;
@@ -321,8 +327,8 @@ impl VolumeTransfers {
         (content, from): (Digest, NodeId),
         (kind, force): (Option<VolumeKind>, bool),
         reporter: &Reporter,
-    ) -> Result<Plan, ApiError> {
-        let _hold = self.transfer(&volume, (content, from), reporter).await?;
+    ) -> Result<(Plan, Hold), ApiError> {
+        let hold = self.transfer(&volume, (content, from), reporter).await?;
         let list = self
             .store()
             .list(content)
@@ -367,18 +373,21 @@ impl VolumeTransfers {
             ));
         }
         let archive = self.describe(volume, kind, content);
-        Ok(Plan {
-            archive,
-            content,
-            force,
-            _hold,
-        })
+        Ok((
+            Plan {
+                archive,
+                force,
+                is_home: true,
+            },
+            hold,
+        ))
     }
 
     /// Replaces the data while the volume is reserved. Once the replacement has begun, it is completed.
     async fn import_volume(
         &self,
         mut plan: Plan,
+        input: (Counted, Arc<AtomicU64>),
         reporter: &Reporter,
     ) -> Result<VolumeArchive, ApiError> {
         let (handle, volume) = (&self.handle, plan.archive.volume.clone());
@@ -430,17 +439,20 @@ impl VolumeTransfers {
                 let stopped =
                     reporter.during("stopping its tasks", || (0, 0), self.until_unused(&volume));
                 reporter.cancellable(stopped).await?;
-                self.replace(&plan, reporter).await
+                self.replace(&plan, input, reporter).await
             };
             tokio::select! {
                 replaced = replace => replaced?,
                 () = renew => {}
             }
-            handle.execute(Command::AdoptVolume(volume.clone())).await
+            if plan.is_home {
+                handle.execute(Command::AdoptVolume(volume.clone())).await?;
+            }
+            Ok(())
         };
         let replaced = replace.await;
         handle.execute(reserve(None)).await?;
-        replaced.map(|_| plan.archive)
+        replaced.map(|()| plan.archive)
     }
 
     /// Whether another node has a copy of the volume that is not empty.
@@ -475,7 +487,12 @@ impl VolumeTransfers {
         ))
     }
 
-    async fn replace(&self, plan: &Plan, reporter: &Reporter) -> Result<(), ApiError> {
+    async fn replace(
+        &self,
+        plan: &Plan,
+        (input, read): (Counted, Arc<AtomicU64>),
+        reporter: &Reporter,
+    ) -> Result<(), ApiError> {
         let VolumeArchive {
             volume, kind, size, ..
         } = &plan.archive;
@@ -490,7 +507,7 @@ impl VolumeTransfers {
         let aside = format!("{volume}.before-{}", term.saturating_add(1));
         let in_engine = *kind == VolumeKind::Container;
         let holes = if in_engine { Holes::Fill } else { Holes::Keep };
-        let (store, (input, read)) = (self.store().clone(), self.counted(plan.content));
+        let store = self.store().clone();
         let (sender, pieces) = mpsc::channel(2);
         spawn_blocking(move || {
             let output = BufWriter::with_capacity(CHUNK, PieceWriter(sender.clone()));
@@ -507,7 +524,7 @@ impl VolumeTransfers {
                         .await
                 }
                 false => {
-                    data.replace_dir(volume, &aside, PieceReader(pieces, io::Cursor::default()))
+                    data.replace_dir(volume, &aside, PieceReader::new(pieces))
                         .await
                 }
             }
@@ -523,14 +540,7 @@ impl VolumeTransfers {
     }
 
     fn counted(&self, content: Digest) -> (Counted, Arc<AtomicU64>) {
-        let count = Arc::default();
-        (
-            Counted(
-                Chunks::of(self.store().clone(), content),
-                Arc::clone(&count),
-            ),
-            count,
-        )
+        Counted::new(Chunks::of(self.store().clone(), content))
     }
 }
 

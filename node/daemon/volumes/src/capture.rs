@@ -1,7 +1,7 @@
 //! Crash-consistent copies of volumes: their content is what a power cut at one instant would have left.
 //!
 //! The volumes are read while their tasks run, until another pass would not be much shorter. If anything is still
-//! changing, the tasks are frozen for a last pass. The archives are written to the store after the thaw.
+//! changing, the tasks are frozen for a last pass. The archives are written after the thaw.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use starling_content::{ContentError, Hold, Holes, List, Pass, Snapshot};
+use futures::StreamExt as _;
+use starling_content::{ContentError, Hold, Holes, IdleFiles, List, Pass, Snapshot};
 use starling_engine::{Engine, Inside};
 use starling_exec::{FreezeError, VOLUME_ROOT};
 use starling_wire::{Digest, Epoch, JobId, JobSpec, TaskId, VolumePart};
+use tokio::io::AsyncWriteExt as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
@@ -52,6 +54,8 @@ pub(crate) enum CaptureError {
     TooSlow,
     #[error("it changed while its tasks were frozen; stop other programs from writing to it")]
     Disturbed,
+    #[error("cannot use a temporary file: {0}")]
+    Io(#[from] std::io::Error),
     #[error("the daemon is shutting down")]
     ShuttingDown,
 }
@@ -76,16 +80,26 @@ impl From<FreezeError> for CaptureError {
 
 /// A volume's data for processes or for containers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct PartId {
+pub(crate) struct PartId {
     /// Index into the list of volumes.
-    volume: usize,
-    in_engine: bool,
+    pub(crate) volume: usize,
+    pub(crate) in_engine: bool,
 }
 
-type Captured = (PartId, (VolumePart, Hold));
+/// A part as it was at the instant of the capture.
+pub(crate) enum Frozen {
+    Snapshot(Box<Snapshot>),
+    /// The container runtime's archive, in the store.
+    Stored(VolumePart, Hold),
+    /// The same in a temporary file.
+    File(std::fs::File),
+}
+
+type Captured = (PartId, Frozen);
 
 /// One capture in progress. Dropping it cancels the work on blocking threads.
-struct Capture<'a> {
+pub(crate) struct Capture<'a> {
+    idle: IdleFiles,
     service: &'a VolumeTransfers,
     volumes: &'a [String],
     snapshots: Vec<(PartId, Snapshot)>,
@@ -108,6 +122,29 @@ impl VolumeTransfers {
         volumes: &[String],
         before: &[Inside],
     ) -> Result<Vec<(String, Vec<(VolumePart, Hold)>)>, CaptureError> {
+        let (capture, parts) = self.freeze(volumes, before, IdleFiles::Stored).await?;
+        let mut all: Vec<_> = volumes
+            .iter()
+            .map(|name| (name.clone(), Vec::new()))
+            .collect();
+        for (id, mut part) in parts {
+            if let Frozen::Snapshot(snapshot) = part {
+                part = capture.hold(id, blocking(move || snapshot.finish(VOLUME_ROOT)).await?);
+            }
+            if let Frozen::Stored(part, hold) = part {
+                all[id.volume].1.push((part, hold));
+            }
+        }
+        Ok(all)
+    }
+
+    /// The first half of [`Self::capture`]. The snapshots are usable until the capture is dropped.
+    pub(crate) async fn freeze<'a>(
+        &'a self,
+        volumes: &'a [String],
+        before: &[Inside],
+        idle: IdleFiles,
+    ) -> Result<(Capture<'a>, Vec<Captured>), CaptureError> {
         for inside in before {
             let executors = &self.executor;
             let run = executors.run_command((inside.task, inside.epoch), &inside.command);
@@ -116,6 +153,7 @@ impl VolumeTransfers {
             ended.map_err(|error| CaptureError::Before(error.to_string()))?;
         }
         let mut capture = Capture {
+            idle,
             service: self,
             volumes,
             snapshots: Vec::new(),
@@ -124,19 +162,14 @@ impl VolumeTransfers {
         };
         capture.find_parts().await?;
         let mut parts = capture.reach_consistency().await?;
-        for (id, snapshot) in std::mem::take(&mut capture.snapshots) {
-            let content = blocking(move || snapshot.finish(VOLUME_ROOT)).await?;
-            parts.push(capture.hold(id, content));
-        }
+        parts.extend(
+            capture
+                .snapshots
+                .drain(..)
+                .map(|(id, snapshot)| (id, Frozen::Snapshot(Box::new(snapshot)))),
+        );
         parts.sort_by_key(|(id, _)| *id);
-        let mut all: Vec<_> = volumes
-            .iter()
-            .map(|name| (name.clone(), Vec::new()))
-            .collect();
-        for (id, part) in parts {
-            all[id.volume].1.push(part);
-        }
-        Ok(all)
+        Ok((capture, parts))
     }
 }
 
@@ -172,8 +205,9 @@ impl Capture<'_> {
         holes: Holes,
     ) -> Result<(), CaptureError> {
         let (store, cancelled) = (self.service.store().clone(), Arc::clone(&self.cancelled));
-        let snapshot =
+        let mut snapshot =
             blocking(move || Snapshot::new(&store, &directory, holes, cancelled)).await?;
+        snapshot.set_idle_files(self.idle);
         self.snapshots.push((id, snapshot));
         Ok(())
     }
@@ -281,9 +315,19 @@ impl Capture<'_> {
         let mut parts = Vec::new();
         for id in &self.exported {
             let containers = self.service.executor.containers();
-            let archive = containers.volume_archive(&self.volumes[id.volume]);
-            let content = self.service.contents.import(archive, 0).await;
-            parts.push(self.hold(*id, content.map_err(CaptureError::Engine)?));
+            let mut archive = containers.volume_archive(&self.volumes[id.volume]);
+            if self.idle == IdleFiles::Stored {
+                let content = self.service.contents.import(archive, 0).await;
+                parts.push((*id, self.hold(*id, content.map_err(CaptureError::Engine)?)));
+                continue;
+            }
+            let mut file = tokio::fs::File::from_std(self.service.store().temporary_file()?);
+            while let Some(piece) = archive.next().await {
+                file.write_all(&piece.map_err(|error| CaptureError::Engine(error.to_string()))?)
+                    .await?;
+            }
+            file.flush().await?;
+            parts.push((*id, Frozen::File(file.into_std().await)));
         }
         Ok(parts)
     }
@@ -310,13 +354,13 @@ impl Capture<'_> {
             .ok_or(CaptureError::Freeze(FreezeError::Interrupted))
     }
 
-    fn hold(&self, id: PartId, (content, list): (Digest, List)) -> Captured {
+    fn hold(&self, id: PartId, (content, list): (Digest, List)) -> Frozen {
         let part = VolumePart {
             in_engine: id.in_engine,
             size: list.size(),
             content,
         };
-        (id, (part, self.service.store().hold_transient(content)))
+        Frozen::Stored(part, self.service.store().hold_transient(content))
     }
 }
 
@@ -352,7 +396,7 @@ pub(crate) fn before_commands(engine: &Engine, volume: &str) -> Vec<Inside> {
     commands.collect()
 }
 
-async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ContentError> + Send + 'static,
 ) -> Result<T, CaptureError> {
     Ok(spawn_blocking(work)

@@ -314,21 +314,32 @@ impl VolumeData {
         archive: BoxStream<'static, io::Result<Vec<u8>>>,
     ) -> Result<(), String> {
         let containers = self.executors.containers();
+        let mut previous = None;
         match self.find(name, true, None).await? {
-            Some(found) if found.is_empty => containers
-                .delete_volume_soon(name)
-                .await
-                .map_err(|error| error.to_string())?,
-            Some(_) => containers
-                .rename_volume(name, &self.free_name(aside).await?)
-                .await
-                .map_err(|error| error.to_string())?,
-            None => {}
+            Some(found) if found.is_empty => containers.delete_volume_soon(name).await,
+            Some(_) => {
+                containers
+                    .rename_volume(name, previous.insert(self.free_name(aside).await?))
+                    .await
+            }
+            None => Ok(()),
         }
-        containers
-            .unpack_volume(name, archive)
-            .await
-            .map_err(|error| error.to_string())
+        .map_err(|error| error.to_string())?;
+        let Err(error) = containers.unpack_volume(name, archive).await else {
+            return Ok(());
+        };
+        // No task may start with a part of the archive.
+        let undo = async {
+            containers.delete_volume_soon(name).await?;
+            match &previous {
+                Some(previous) => containers.rename_volume(previous, name).await,
+                None => Ok(()),
+            }
+        };
+        Err(match undo.await {
+            Ok(()) => error.to_string(),
+            Err(second) => format!("{error}; the volume may be incomplete: {second}"),
+        })
     }
 
     /// This name, with a numeric suffix if a directory or container volume already uses it.

@@ -151,7 +151,11 @@ impl VolumeDirs {
         }
         DirBuilder::new().mode(0o700).create(&new).map_err(failed)?;
         let is_root = rustix::process::geteuid().is_root();
-        unpack(archive, &new, is_root).map_err(|error| error.to_string())?;
+        if let Err(error) = unpack(archive, &new, is_root) {
+            // The fragment may have filled the disk.
+            let _ = fs::remove_dir_all(&new);
+            return Err(error.to_string());
+        }
         let directory = self.path(name);
         let put = || {
             fs::write(self.foreign(name), "")?;

@@ -5,6 +5,7 @@
     reason = "utoipa's macro qualifies the types of parameters"
 )]
 
+pub(crate) mod backups;
 pub(crate) mod batch;
 pub(crate) mod certificates;
 pub(crate) mod classes;

@@ -14,7 +14,15 @@ use super::read::{boolean, bytes, external, items, options, scalar, unknown};
 use super::yaml::{Fault, Node, Value};
 
 /// The top-level volumes by key: the name in the container runtime or the host path, and the copy policy.
-pub(super) type Volumes<'a> = BTreeMap<&'a str, (String, Option<(CopyPolicy, bool)>)>;
+pub(super) type Volumes<'a> = BTreeMap<&'a str, (String, VolumeOptions)>;
+
+/// The `x-starling` section of a top-level volume.
+#[derive(Default)]
+pub(super) struct VolumeOptions {
+    /// The copy policy, and whether it has `partition: keep`.
+    copies: Option<(CopyPolicy, bool)>,
+    is_without_backup: bool,
+}
 
 /// An entry of a service's `volumes`.
 #[derive(Debug, Default)]
@@ -104,7 +112,10 @@ fn add(job: &mut JobRequest, mut mount: Mount, volumes: &Volumes<'_>) -> Result<
             (source, &None)
         }
         (Kind::Volume, Some(key)) => match volumes.get(key.as_str()) {
-            Some((name, copies)) => (name, copies),
+            Some((name, own)) => {
+                options.extend(own.is_without_backup.then(|| "backup=false".to_owned()));
+                (name, &own.copies)
+            }
             None => {
                 return Err(format!(
                     "volume `{key}` is not declared under the top-level `volumes`"
@@ -311,15 +322,21 @@ pub(super) fn declared<'a>(
         let name = bound
             .or(name)
             .unwrap_or_else(|| super::prefixed(project, &key.text));
-        volumes.insert(&key.text, (name, problems.check(copies(node)).flatten()));
+        volumes.insert(
+            &key.text,
+            (
+                name,
+                problems.check(volume_options(node)).unwrap_or_default(),
+            ),
+        );
     }
     volumes
 }
 
-/// Returns the copy policy in a top-level volume's `x-starling` section, if any, and whether it has `partition: keep`.
-fn copies(node: &Node) -> Result<Option<(CopyPolicy, bool)>, Fault> {
+fn volume_options(node: &Node) -> Result<VolumeOptions, Fault> {
+    let mut all = VolumeOptions::default();
     let Some(section) = node.get("x-starling") else {
-        return Ok(None);
+        return Ok(all);
     };
     let (mut words, mut before) = (Vec::new(), String::new());
     for (key, node) in options(section, "`x-starling`")? {
@@ -328,6 +345,11 @@ fn copies(node: &Node) -> Result<Option<(CopyPolicy, bool)>, Fault> {
             "copies" | "every" | "lost_after" | "partition" => {
                 words.push(format!("{}={text}", key.text))
             }
+            "backup" => {
+                let keeps = text.to_lowercase().parse::<bool>();
+                all.is_without_backup =
+                    !keeps.map_err(|_| Fault::new(node.line, "`backup` must be true or false"))?;
+            }
             "before" => before = format!("before={text}"),
             other => return Err(unknown(key, node, &format!("volumes.x-starling.{other}"))),
         }
@@ -335,7 +357,8 @@ fn copies(node: &Node) -> Result<Option<(CopyPolicy, bool)>, Fault> {
     words.extend(Some(before).filter(|before| !before.is_empty()));
     let policy = CopyPolicy::parse(&format!("volume:{}", words.join(",")));
     let policy = policy.map_err(|error| Fault::new(section.line, error.to_string()))?;
-    Ok(policy.1.zip(Some(policy.2)))
+    all.copies = policy.1.zip(Some(policy.2));
+    Ok(all)
 }
 
 /// Returns the host directory that the `local` driver's options bind. Returns `Some(None)` if the options bind nothing,

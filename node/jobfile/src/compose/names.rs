@@ -30,6 +30,10 @@ pub fn place(job: &JobRequest) -> Option<&str> {
 pub fn gathered(job: &JobRequest) -> Option<String> {
     let retained = job.volumes.iter().find_map(|text| {
         let (text, _) = CopyPolicy::split(text).ok()?;
+        let text = text
+            .replace(":backup=false,", ":")
+            .replace(":backup=false", "")
+            .replace(",backup=false", "");
         let volume = text.parse::<Volume>().ok()?;
         (volume.is_named() && !volume.disposable).then_some(volume.source)
     });

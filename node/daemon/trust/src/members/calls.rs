@@ -6,6 +6,7 @@ use starling_api::{ApiError, JobDetail, JobRequest, codes};
 use starling_engine::Engine;
 use starling_engine::trust::Roster;
 use starling_local::handle::Handle;
+use starling_peer::backup::BackupRequest;
 use starling_peer::content::{ArchiveRequest, ContentRequest};
 use starling_peer::{IngressRequest, PeerRequest, VolumeRequest};
 use starling_wire::{Digest, JobId, NodeId, TaskId, VolumeCopy};
@@ -63,6 +64,8 @@ fn rule(request: &PeerRequest) -> Rule {
         Peer::Backlog(..) => Rule::Admin("read a backlog on another node"),
         Peer::RemoveJob(_) => Rule::Admin("remove jobs"),
         Peer::Requirements | Peer::MissingPaths(_) => Rule::Admin("read the paths of other nodes"),
+        Peer::Backup(BackupRequest::State) => Rule::Member,
+        Peer::Backup(_) => Rule::Admin("make or restore backups"),
         Peer::ApiAddresses => Rule::Member,
         Peer::MakeFaults(_) | Peer::EndFaults(_) => Rule::Admin("inject faults"),
         Peer::Volume(Volume::Remove(_) | Volume::RemoveLeftovers(_) | Volume::Copy { .. })

@@ -6,10 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::mpsc;
 
-use crate::copies::Chunks;
-
 /// Reads content and counts its bytes. Dropping the other reference to the counter cancels the reading.
-pub(super) struct Counted(pub(super) Chunks, pub(super) Arc<AtomicU64>);
+pub(super) struct Counted(Box<dyn Read + Send>, Arc<AtomicU64>);
+
+impl Counted {
+    pub(super) fn new(input: impl Read + Send + 'static) -> (Self, Arc<AtomicU64>) {
+        let count = Arc::default();
+        (Self(Box::new(input), Arc::clone(&count)), count)
+    }
+}
 
 impl Read for Counted {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -38,10 +43,13 @@ impl Write for PieceWriter {
 }
 
 /// Reads from a channel. The second field is the current piece.
-pub(super) struct PieceReader(
-    pub(super) mpsc::Receiver<io::Result<Vec<u8>>>,
-    pub(super) io::Cursor<Vec<u8>>,
-);
+pub struct PieceReader(mpsc::Receiver<io::Result<Vec<u8>>>, io::Cursor<Vec<u8>>);
+
+impl PieceReader {
+    pub fn new(pieces: mpsc::Receiver<io::Result<Vec<u8>>>) -> Self {
+        Self(pieces, io::Cursor::default())
+    }
+}
 
 impl Read for PieceReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {

@@ -1,0 +1,323 @@
+//! The state that a backup records, except the data of volumes, images and files.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use starling_api::ApiError;
+use starling_api::text::qualified;
+use starling_backup::manifest::{Encoded, Job, Manifest, Node};
+use starling_engine::Engine;
+use starling_engine::declared::name_of;
+use starling_gossip::MemberState;
+use starling_peer::secrets::Recipient;
+use starling_secrets::Sealed;
+use starling_spec::labels::INGRESS_GRANT;
+use starling_views::views::node_ref;
+use starling_wire::{JobId, JobSpec, NodeId, Restart};
+
+use super::{calls, peers};
+use crate::{Cluster, NodeService};
+
+/// Number of nodes that are queried at a time.
+const CONCURRENT_CALLS: usize = 8;
+/// Maximum size of a node's configuration in bytes.
+const MAX_CONFIGURATION: usize = 64 << 10;
+/// Number of a job's owners.
+const OWNERS: usize = 3;
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct NodeInventory {
+    configuration: String,
+    /// The services and schedules without a declaration that the node owns. They have no spec once they have stopped.
+    undeclared: Vec<(JobId, Option<JobSpec>)>,
+    certificates: Vec<(String, String)>,
+    /// The names of all directories and container volumes.
+    pub(super) volumes: BTreeSet<String>,
+}
+
+/// The nodes that have responded.
+pub(super) type Inventories = BTreeMap<NodeId, NodeInventory>;
+
+fn undeclared(engine: &Engine) -> Vec<(JobId, Option<JobSpec>)> {
+    let lasting = engine.jobs().filter(|job| {
+        let spec = &job.spec;
+        (spec.restart == Restart::Always || spec.schedule.is_some())
+            && spec.run_of.is_none()
+            && !spec.batch.needs_host()
+            && !spec.attached
+    });
+    let lasting =
+        lasting.filter(|job| engine.declarations().service(&name_of(&job.spec)).is_none());
+    let jobs = lasting.map(|job| {
+        let mut spec = job.spec.definition();
+        if spec.schedule.is_none() && spec.sizing.count.is_none() && !spec.sharing.each_node {
+            spec.count = job.awake_count().max(1);
+        }
+        let runs = job.state == starling_engine::JobState::Active
+            && !job.is_scaled_to_zero()
+            && !engine.is_replaced(job.id);
+        (job.id, runs.then_some(spec))
+    });
+    jobs.collect()
+}
+
+/// Adds the declarations and users, which every admin has.
+fn add_declared(engine: &Engine, manifest: &mut Manifest) {
+    let (table, mut stopped) = (engine.declarations(), Vec::new());
+    for service in table.services(None) {
+        let (project, name) = (
+            &service.name.0,
+            qualified(&service.name.0, &service.name.1).unwrap_or_default(),
+        );
+        match table.goal(service) {
+            Some(goal) if goal.runs && goal.count != Some(0) => {
+                manifest.jobs.push(Job {
+                    name,
+                    undeclared: None,
+                    count: goal.count,
+                    spec: Encoded(goal.spec.definition()),
+                });
+                let source = table.revisions(project).last().and_then(|it| it.1.source);
+                manifest
+                    .sources
+                    .extend(source.map(|it| (project.clone(), it.to_string())));
+            }
+            Some(_) => stopped.push((project, name)),
+            None => manifest.missing.push(format!(
+                "job {name}: this node has not received its definition"
+            )),
+        }
+    }
+    stopped.retain(|(project, _)| {
+        manifest
+            .jobs
+            .iter()
+            .any(|it| it.spec.0.project == **project)
+    });
+    manifest.not_covered.extend(
+        stopped
+            .iter()
+            .map(|(_, name)| format!("the stopped job {name}")),
+    );
+}
+
+/// The name of each member, and the arguments of its grant.
+fn members(engine: &Engine) -> Vec<(NodeId, String, String)> {
+    let members = engine
+        .gossip()
+        .members()
+        .filter(|it| !engine.roster().is_expelled(&it.node));
+    let members = members
+        .filter(|it| it.state != MemberState::Left || engine.roster().member(&it.node).is_some());
+    let all = members.map(|it| {
+        let role = if engine.roster().is_admin(&it.node) {
+            "admin"
+        } else {
+            "worker"
+        };
+        let labels = engine
+            .roster()
+            .member(&it.node)
+            .into_iter()
+            .flat_map(|it| &it.labels);
+        let grant = labels.fold(format!("--role {role}"), |text, (key, value)| {
+            format!("{text} --label {key}={value}")
+        });
+        (
+            it.node,
+            node_ref(engine, &it.node).label().to_owned(),
+            grant,
+        )
+    });
+    all.collect()
+}
+
+fn not_covered(job: &Job) -> Vec<String> {
+    let (name, spec) = (&job.name, &job.spec.0);
+    let mounts = spec
+        .containers()
+        .flat_map(|it| &it.volumes)
+        .filter(|it| it.source.starts_with('/') && !it.read_only);
+    let mut all = Vec::from_iter(mounts.map(|it| format!("the host path {} of {name}", it.source)));
+    all.extend(
+        spec.volumes_without_backup()
+            .iter()
+            .map(|it| format!("the volume {it}, which has backup=false")),
+    );
+    all.extend(
+        spec.has_anonymous_volumes()
+            .then(|| format!("the anonymous volumes of {name}")),
+    );
+    all.extend(spec.vm.is_some().then(|| format!("the disks of {name}")));
+    all
+}
+
+impl NodeService {
+    pub(super) async fn backup_inventory(&self) -> Result<NodeInventory, ApiError> {
+        Ok(NodeInventory {
+            configuration: self.backups.0.configuration.clone(),
+            undeclared: self.read(undeclared).await?,
+            certificates: self.ingress.certificates_for_backup(),
+            volumes: self.volumes.names().await.map_err(ApiError::internal)?,
+        })
+    }
+}
+
+impl Cluster {
+    /// Fills a manifest. The parts of the `previous` one stay if their nodes are unreachable.
+    pub(super) async fn take_inventory(
+        &self,
+        mut manifest: Manifest,
+        previous: &Manifest,
+        to: Recipient,
+    ) -> Result<(Manifest, Inventories), ApiError> {
+        let asked = stream::iter(self.local.read(peers).await?).map(|node| async move {
+            Some((
+                node,
+                starling_peer::ask(&self.net, node, &calls::Inventory)
+                    .await
+                    .ok()?,
+            ))
+        });
+        let answers: Vec<_> = asked.buffer_unordered(CONCURRENT_CALLS).collect().await;
+        let mut nodes = Inventories::from_iter(answers.into_iter().flatten());
+        nodes.insert(self.net.node(), self.local.backup_inventory().await?);
+        let declared = move |engine: &Engine| {
+            add_declared(engine, &mut manifest);
+            (manifest, members(engine))
+        };
+        let (mut manifest, members) = self.local.read(declared).await?;
+        let roster = std::sync::Arc::clone(&self.local.handle.roster().borrow());
+        let silent_admins = members
+            .iter()
+            .filter(|it| roster.is_admin(&it.0) && !nodes.contains_key(&it.0))
+            .count();
+        for (node, name, grant) in members {
+            let before = previous.nodes.get(&name).map(|it| &it.configuration);
+            let configuration = nodes
+                .get(&node)
+                .map(|it| &it.configuration)
+                .filter(|it| it.len() <= MAX_CONFIGURATION)
+                .or(before);
+            manifest.nodes.insert(
+                name,
+                Node {
+                    configuration: configuration.cloned().unwrap_or_default(),
+                    grant,
+                },
+            );
+        }
+        self.add_undeclared(&mut manifest, previous, &nodes, silent_admins >= OWNERS);
+        manifest.not_covered.extend(BTreeSet::from_iter(
+            manifest.jobs.iter().flat_map(not_covered),
+        ));
+        manifest.users = starling_trust::users::listed(&roster, self.local.handle.trust().date());
+        manifest.projects = self.list_projects().await?.items;
+        manifest.projects.retain(super::restore::has_settings);
+        let is_same_key = previous.recipient.as_ref().is_some_and(|it| it.0 == to);
+        if is_same_key && nodes.len() < manifest.nodes.len() {
+            manifest.certificates.clone_from(&previous.certificates);
+        }
+        for (host, pem) in nodes
+            .iter()
+            .filter(|it| roster.granted(it.0, INGRESS_GRANT))
+            .flat_map(|it| &it.1.certificates)
+        {
+            manifest.certificates.insert(
+                host.clone(),
+                Encoded(Sealed::new(to, host.as_bytes(), pem.as_bytes())?),
+            );
+        }
+        let secrets = self
+            .local
+            .secrets
+            .for_backup(
+                to,
+                if is_same_key {
+                    &previous.secrets.0
+                } else {
+                    &[]
+                },
+            )
+            .await?;
+        let mut missing = BTreeSet::from_iter(secrets.missing.iter().map(ToString::to_string));
+        for spec in manifest.jobs.iter().map(|it| &it.spec.0) {
+            let is_saved = |name: &str, version| {
+                secrets.saved.iter().any(|it| {
+                    it.id.project == spec.project
+                        && it.id.name == name
+                        && Some(it.id.version) == version
+                })
+            };
+            missing.extend(
+                spec.secrets
+                    .iter()
+                    .filter(|it| !is_saved(&it.name, it.version))
+                    .filter_map(|it| qualified(&spec.project, &it.name)),
+            );
+        }
+        manifest.missing.extend(
+            missing
+                .iter()
+                .map(|it| format!("secret {it}: no reachable admin node has it")),
+        );
+        (manifest.recipient, manifest.secrets) = (Some(Encoded(to)), Encoded(secrets.saved));
+        Ok((manifest, nodes))
+    }
+
+    fn add_undeclared(
+        &self,
+        manifest: &mut Manifest,
+        previous: &Manifest,
+        nodes: &Inventories,
+        may_miss_jobs: bool,
+    ) {
+        // A restore signs the jobs, so a worker's word is not enough.
+        let (admins, workers): (Vec<_>, Vec<_>) = nodes.iter().partition(|it| self.is_admin(it.0));
+        let mut jobs = BTreeMap::new();
+        for (id, spec) in admins.iter().flat_map(|it| &it.1.undeclared) {
+            let known = jobs.entry(*id).or_insert(spec.as_ref());
+            *known = known.and(spec.as_ref());
+        }
+        let mut lost = BTreeSet::from_iter(
+            workers
+                .iter()
+                .flat_map(|it| &it.1.undeclared)
+                .filter(|it| it.1.is_some())
+                .map(|it| it.0),
+        );
+        lost.extend(
+            previous
+                .jobs
+                .iter()
+                .filter(|_| may_miss_jobs)
+                .filter_map(|it| Some(it.undeclared.as_ref()?.0)),
+        );
+        for id in lost.into_iter().filter(|it| !jobs.contains_key(it)) {
+            manifest
+                .missing
+                .push(format!("job {id}: no reachable admin node owns it"));
+            manifest.jobs.extend(
+                previous
+                    .jobs
+                    .iter()
+                    .find(|it| it.undeclared.as_ref().is_some_and(|it| it.0 == id))
+                    .cloned(),
+            );
+        }
+        for (id, spec) in jobs
+            .into_iter()
+            .filter_map(|(id, spec)| Some((id, spec?.clone())))
+        {
+            let name = qualified(&spec.project, &spec.name).unwrap_or_else(|| id.to_string());
+            manifest.jobs.push(Job {
+                name,
+                undeclared: Some(Encoded(id)),
+                count: None,
+                spec: Encoded(spec),
+            });
+        }
+    }
+}

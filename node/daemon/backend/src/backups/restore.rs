@@ -1,0 +1,502 @@
+//! Restores a backup. Nothing changes before the plan has no conflict and all archives have been read once.
+
+mod plan;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
+
+use futures::StreamExt as _;
+use starling_api::{
+    AddUser, ApiError, BackupResult, CredentialKind, ProjectView, RestoreBackup, SetProject, codes,
+};
+use starling_backup::journal;
+use starling_backup::key::{self, Access};
+use starling_backup::manifest::{Image, Job, Manifest};
+use starling_backup::restic::Repository;
+use starling_backup::schedule::Settings;
+use starling_content::{Hold, List, MAX_LIST, Store};
+use starling_engine::declared::{Apply, Change, Edit, Provenance, name_of};
+use starling_engine::{Command, Engine, Step};
+use starling_http::Backend as _;
+use starling_peer::backup::{Confidential, Filling};
+use starling_peer::secrets::SecretId;
+use starling_placement::fairness::DEFAULT_WEIGHT;
+use starling_secrets::SealingKey;
+use starling_spec::labels::{INGRESS, INGRESS_GRANT};
+use starling_wire::{Digest, JobSpec};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::calls::feed;
+use super::maintenance::select;
+use super::progress::Progress;
+use crate::Cluster;
+use crate::updates::FILE_TRANSFER_TIMEOUT;
+use plan::Placement;
+
+struct Restore<'a> {
+    cluster: &'a Cluster,
+    request: RestoreBackup,
+    repository: Repository,
+    key: SealingKey,
+    /// The parts of the backup that are still to be restored.
+    manifest: Manifest,
+    progress: Progress,
+    result: BackupResult,
+}
+
+pub(super) fn has_settings(project: &ProjectView) -> bool {
+    project.weight != 1.0
+        || !project.quota.is_empty()
+        || !project.addresses.is_empty()
+        || project.isolated
+}
+
+fn store_content(store: &Store, name: Digest, mut input: impl Read) -> io::Result<Hold> {
+    let mut len = [0; 4];
+    input.read_exact(&mut len)?;
+    let mut list = vec![0; MAX_LIST.min(u32::from_be_bytes(len) as usize)];
+    input.read_exact(&mut list)?;
+    store.begin(name, &list)?;
+    let hold = store.hold(name);
+    for chunk in List::read(&list)?.chunks {
+        let mut bytes = vec![0; chunk.len as usize];
+        input.read_exact(&mut bytes)?;
+        store.put(chunk.hash, &bytes)?;
+    }
+    Ok(hold)
+}
+
+impl Cluster {
+    pub(super) async fn restore_backup(
+        &self,
+        request: RestoreBackup,
+        author: String,
+        progress: Progress,
+    ) -> Result<BackupResult, ApiError> {
+        progress.step("waiting for another operation", 0);
+        let _turn = self.local.backups.0.turn.lock().await;
+        progress.step("opening the repository", 0);
+        let (mut access, key) = (
+            Access::parse(&request.key)?,
+            key::sealing_key(&request.key)?,
+        );
+        access.repository = request.repository.clone().unwrap_or(access.repository);
+        let repository = self.repository(access, false)?;
+        let manifest = select(&repository, &request.backup).await?;
+        let mut restore = Restore {
+            cluster: self,
+            request,
+            repository,
+            key,
+            manifest,
+            progress,
+            result: BackupResult::default(),
+        };
+        restore.result.backups.push(restore.manifest.view());
+        let placements = restore.plan().await?;
+        let validated = self
+            .validate(&restore.repository, &restore.manifest, &restore.progress)
+            .await;
+        validated.map_err(|error| {
+            error.with_remedy("nothing was changed; --at selects another backup")
+        })?;
+        match restore.request.dry_run {
+            true => restore.describe(&placements),
+            false => restore.apply(placements, &author).await?,
+        }
+        Ok(restore.result)
+    }
+}
+
+impl Restore<'_> {
+    fn is_whole(&self) -> bool {
+        self.request.project.is_none() && self.request.volume.is_none()
+    }
+
+    /// Records the result of one part. The other parts continue after a failure.
+    fn note<T>(&mut self, part: String, result: Result<T, ApiError>) -> bool {
+        match &result {
+            Ok(_) => self.result.restored.push(part),
+            Err(error) => self.result.problems.push(format!("{part}: {error}")),
+        }
+        result.is_ok()
+    }
+
+    fn secret_names(&self) -> BTreeSet<String> {
+        self.manifest
+            .secrets
+            .0
+            .iter()
+            .map(|it| format!("secret {}", it.id))
+            .collect()
+    }
+
+    fn describe(&mut self, placements: &[Placement]) {
+        let (manifest, secrets) = (&self.manifest, self.secret_names());
+        let all = &mut self.result.restored;
+        all.extend(
+            manifest
+                .projects
+                .iter()
+                .map(|it| format!("settings of project {}", it.name)),
+        );
+        all.extend(
+            manifest
+                .certificates
+                .keys()
+                .map(|it| format!("certificate {it}")),
+        );
+        all.extend(secrets);
+        all.extend(
+            manifest
+                .images
+                .values()
+                .map(|it| format!("image {}", it.name)),
+        );
+        all.extend(placements.iter().map(Placement::label));
+        all.extend(manifest.jobs.iter().map(|it| format!("job {}", it.name)));
+    }
+
+    async fn apply(&mut self, placements: Vec<Placement>, author: &str) -> Result<(), ApiError> {
+        self.progress.step("restoring settings and secrets", 0);
+        for project in std::mem::take(&mut self.manifest.projects) {
+            let set = self.set_project(&project).await;
+            if !self.note(format!("settings of project {}", project.name), set) && project.isolated
+            {
+                self.skip_jobs("its project is not isolated", |it| {
+                    it.project == project.name
+                });
+            }
+        }
+        // Before the secrets, some of which would order the certificates again.
+        self.restore_certificates().await?;
+        let renamed = self
+            .cluster
+            .local
+            .secrets
+            .restore_saved(&self.manifest.secrets.0, &self.key)
+            .await?;
+        self.result.restored.extend(self.secret_names());
+        for spec in self.manifest.jobs.iter_mut().map(|it| &mut it.spec.0) {
+            for secret in &mut spec.secrets {
+                let id = secret.version.map(|version| SecretId {
+                    project: spec.project.clone(),
+                    name: secret.name.clone(),
+                    version,
+                });
+                secret.version = id.map(|id| *renamed.get(&id).unwrap_or(&id.version));
+            }
+        }
+        let mut holds = Vec::new();
+        for (name, archive) in &self.manifest.contents {
+            let name = name
+                .parse()
+                .map_err(|_| ApiError::not_found("content", name))?;
+            match self
+                .cluster
+                .read_archive(
+                    &self.repository,
+                    archive,
+                    ("restoring", &self.progress),
+                    move |store, input| store_content(store, name, input),
+                )
+                .await
+            {
+                Ok(hold) => holds.push(hold),
+                Err(error) => self.result.problems.push(error.to_string()),
+            }
+        }
+        for image in std::mem::take(&mut self.manifest.images).into_values() {
+            let loaded = self.load_image(&image).await;
+            if !self.note(format!("image {}", image.name), loaded) {
+                self.skip_jobs("its image is missing", |it| {
+                    it.containers().any(|it| it.image == image.name)
+                });
+            }
+        }
+        for placement in placements {
+            let filled = self.fill(&placement).await;
+            if !self.note(placement.label(), filled) {
+                self.skip_users_of(&placement.volume.name);
+            }
+        }
+        self.restore_jobs(author).await;
+        if self.is_whole() {
+            self.restore_settings().await?;
+        }
+        Ok(())
+    }
+
+    fn skip_jobs(&mut self, cause: &str, is_affected: impl Fn(&JobSpec) -> bool) {
+        let skipped = self
+            .manifest
+            .jobs
+            .extract_if(.., |it| is_affected(&it.spec.0));
+        self.result
+            .problems
+            .extend(skipped.map(|it| format!("job {}: {cause}", it.name)));
+    }
+
+    /// No task may start before its volume is restored.
+    fn skip_users_of(&mut self, volume: &str) {
+        self.skip_jobs(&format!("its volume {volume} is not restored"), |it| {
+            it.named_volumes().any(|it| it == volume)
+        });
+    }
+
+    async fn set_project(&self, project: &ProjectView) -> Result<(), ApiError> {
+        let (name, weight) = (
+            project.name.clone(),
+            (project.weight * f64::from(DEFAULT_WEIGHT)).round() as u32,
+        );
+        let quota = starling_placement::Amounts::from_iter(project.quota.clone());
+        self.cluster
+            .local
+            .command(Command::SetProject {
+                name,
+                weight: Some(weight).filter(|it| *it != DEFAULT_WEIGHT),
+                quota,
+            })
+            .await?;
+        let mut change = SetProject::default();
+        (change.name, change.isolated) = (project.name.clone(), project.isolated);
+        change.addresses = Some(project.addresses.clone()).filter(|it| !it.is_empty());
+        self.cluster.change_project(change).await.map(drop)
+    }
+
+    async fn restore_certificates(&mut self) -> Result<(), ApiError> {
+        let ingresses = |engine: &Engine| {
+            let live = engine.gossip().members().filter(|it| {
+                it.state.is_live() && engine.roster().granted(&it.node, INGRESS_GRANT)
+            });
+            Vec::from_iter(
+                live.filter(|it| it.fixed.is_some_and(|it| it.labels.contains_key(INGRESS)))
+                    .map(|it| it.node),
+            )
+        };
+        let nodes = self.cluster.local.read(ingresses).await?;
+        for (host, sealed) in std::mem::take(&mut self.manifest.certificates) {
+            let pem = Confidential(
+                String::from_utf8_lossy(&self.key.open(host.as_bytes(), &sealed.0)?).into_owned(),
+            );
+            let mut is_restored = false;
+            for node in &nodes {
+                is_restored |= self
+                    .cluster
+                    .certificate_to(*node, host.clone(), pem.clone())
+                    .await
+                    .is_ok();
+            }
+            match is_restored {
+                true => self.result.restored.push(format!("certificate {host}")),
+                false => self.result.notes.push(format!("no ingress node took the certificate for {host}; start one and repeat the command, or it is ordered again")),
+            }
+        }
+        Ok(())
+    }
+
+    async fn load_image(&self, image: &Image) -> Result<(), ApiError> {
+        self.progress.step(
+            format!("restoring image {}", image.name),
+            image.archive.size,
+        );
+        let (containers, (to, pieces)) = (self.cluster.contents.containers(), mpsc::channel(2));
+        let (fed, loaded) = tokio::join!(
+            feed(
+                self.repository.download(&image.archive)?,
+                to,
+                &self.progress
+            ),
+            containers.import_image(ReceiverStream::new(pieces).boxed())
+        );
+        fed?;
+        loaded.map_err(|error| {
+            ApiError::new(codes::FAILED, error.to_string())
+                .with_remedy("run the command on a node with a container runtime")
+        })
+    }
+
+    async fn fill(&self, placement: &Placement) -> Result<(), ApiError> {
+        let volume = &placement.volume;
+        self.progress.step(
+            format!("restoring {}", placement.label()),
+            volume.archive.size,
+        );
+        let filling = Filling {
+            volume: volume.name.clone(),
+            kind: volume.kind,
+            size: volume.archive.size,
+            force: self.request.force,
+            is_home: placement.becomes_home,
+        };
+        self.cluster
+            .fill_on(
+                placement.node,
+                filling,
+                self.repository.download(&volume.archive)?,
+                &self.progress,
+            )
+            .await?;
+        let change = |journal: &mut journal::Journal| {
+            if journal.restored.0 != self.manifest.id {
+                journal.restored = (self.manifest.id.clone(), BTreeSet::new());
+            }
+            journal.restored.1.insert(placement.journal_entry());
+        };
+        self.cluster.local.backups.change(change).await;
+        Ok(())
+    }
+
+    async fn check_job(&self, spec: &mut JobSpec) -> Result<(), ApiError> {
+        let local = &self.cluster.local;
+        spec.forget_finished_steps();
+        local.secrets.pin(spec).await?;
+        self.cluster.contents.check_files(spec).await?;
+        let checked = Box::new(spec.clone());
+        local
+            .handle
+            .step(|request| Step::Check(request, checked))
+            .await
+            .map(drop)
+    }
+
+    async fn restore_jobs(&mut self, author: &str) {
+        self.progress.step("restoring jobs", 0);
+        let mut projects = BTreeMap::<String, Vec<Job>>::new();
+        let mut jobs = std::mem::take(&mut self.manifest.jobs);
+        // A job can wait only for one that exists.
+        jobs.sort_by_key(|it| it.spec.0.after.len());
+        for mut job in jobs {
+            let (label, checked) = (
+                format!("job {}", job.name),
+                self.check_job(&mut job.spec.0).await,
+            );
+            let submitted = match (checked, &job.undeclared) {
+                (Ok(()), None) => {
+                    projects
+                        .entry(job.spec.0.project.clone())
+                        .or_default()
+                        .push(job);
+                    continue;
+                }
+                (Ok(()), Some(id)) => self
+                    .cluster
+                    .submit(JobSpec {
+                        key: format!("restore-{}-{}", self.manifest.id, id.0),
+                        ..job.spec.0
+                    })
+                    .await
+                    .map(drop),
+                (Err(error), _) => Err(error),
+            };
+            self.note(label, submitted);
+        }
+        for (project, jobs) in projects {
+            let declared = self.declare(project, &jobs, author).await;
+            for job in jobs {
+                self.note(format!("job {}", job.name), declared.clone());
+            }
+        }
+    }
+
+    async fn declare(&self, project: String, jobs: &[Job], author: &str) -> Result<(), ApiError> {
+        let source = self
+            .manifest
+            .sources
+            .get(&project)
+            .and_then(|it| it.parse().ok())
+            .filter(|it| self.cluster.contents.store().is_whole(*it));
+        let provenance = Some(Provenance {
+            author: author.to_owned(),
+            source,
+            restores: None,
+        });
+        let specs = jobs.iter().map(|it| it.spec.0.clone()).collect();
+        self.cluster
+            .write(Change::Apply(Apply {
+                project,
+                jobs: specs,
+                provenance,
+                ..Apply::default()
+            }))
+            .await?;
+        for Job { count, spec, .. } in jobs {
+            if *count != spec.0.sizing.count.is_none().then_some(spec.0.count) {
+                self.cluster
+                    .write(Change::Edit(name_of(&spec.0), Edit::scale(*count)))
+                    .await?;
+            }
+        }
+        let with_files = jobs
+            .iter()
+            .filter(|it| it.spec.0.contents().next().is_some());
+        let copies = futures::future::join_all(
+            with_files.map(|it| self.cluster.copy_files(name_of(&it.spec.0))),
+        );
+        // The owners continue to fetch after the timeout.
+        let _ = tokio::time::timeout(FILE_TRANSFER_TIMEOUT, copies).await;
+        Ok(())
+    }
+
+    /// The settings of backups, users and nodes.
+    async fn restore_settings(&mut self) -> Result<(), ApiError> {
+        let cluster = self.cluster;
+        if cluster.stored_settings().await?.is_none() {
+            let access = self.repository.access.clone();
+            let mut plan = cluster.new_plan(&access, self.manifest.policy.clone());
+            plan.is_paused = true;
+            cluster
+                .store_settings(Settings {
+                    plan,
+                    access,
+                    recipient: self.key.public(),
+                })
+                .await?;
+            self.result.notes.push("backups are paused; run `starling backup resume` once this cluster replaces the original".to_owned());
+        }
+        let (roster, now) = (
+            std::sync::Arc::clone(&cluster.local.handle.roster().borrow()),
+            cluster.local.handle.trust().date(),
+        );
+        let present = starling_trust::users::listed(&roster, now);
+        for user in &self.manifest.users {
+            let mut request = AddUser::default();
+            (request.name, request.access, request.token) = (
+                user.name.clone(),
+                user.access.clone(),
+                user.kind == CredentialKind::Token,
+            );
+            request.valid_for_ms = user
+                .expires_at_ms
+                .map(|at| at.saturating_sub(now.as_millis()));
+            if request.valid_for_ms != Some(0) && present.iter().all(|it| it.name != user.name) {
+                self.result.users.push(request);
+            }
+        }
+        let write = || {
+            let dir = journal::directory(&cluster.data_dir)?.join("nodes");
+            std::fs::create_dir_all(&dir)?;
+            for (name, node) in &self.manifest.nodes {
+                let text = format!(
+                    "# starling trust grant NODE {}\n{}",
+                    starling_api::text::plain(&node.grant),
+                    node.configuration
+                );
+                std::fs::write(dir.join(format!("{}.toml", name.replace('/', "-"))), text)?;
+            }
+            Ok::<_, io::Error>(dir)
+        };
+        match write() {
+            Ok(dir) => self.result.notes.push(format!(
+                "the configurations of the former nodes are not applied; they are in {} on {}",
+                dir.display(),
+                cluster.me.label()
+            )),
+            Err(error) => self.result.problems.push(format!(
+                "cannot write the configurations of the former nodes: {error}"
+            )),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,416 @@
+//! Selects the parts of a backup, places its volumes, and finds the data that a restore would replace.
+
+use std::collections::BTreeSet;
+
+use starling_api::{ApiError, NodeState, NodeView, VolumeKind, clipped, codes};
+use starling_backup::manifest::{Manifest, Volume};
+use starling_engine::Engine;
+use starling_engine::declared::name_of;
+use starling_http::Backend as _;
+use starling_views::views;
+use starling_wire::NodeId;
+use starling_wire::declared::Transition;
+use starling_wire::volumes::is_name;
+
+use super::{Restore, has_settings};
+use crate::job_logs::parse;
+
+/// Maximum number of conflicts in an error.
+const MAX_LISTED: usize = 20;
+
+pub(super) struct Placement {
+    pub(super) volume: Volume,
+    pub(super) node: NodeId,
+    node_name: String,
+    pub(super) becomes_home: bool,
+}
+
+impl Placement {
+    pub(super) fn label(&self) -> String {
+        format!("volume {} on {}", self.volume.name, self.node_name)
+    }
+
+    pub(super) fn journal_entry(&self) -> String {
+        let node = if self.volume.has_home {
+            ""
+        } else {
+            &self.node_name
+        };
+        format!("{} {} {node}", self.volume.name, self.volume.archive.file)
+    }
+}
+
+fn is_live(node: &NodeView) -> bool {
+    matches!(node.state, NodeState::Alive | NodeState::Suspect)
+}
+
+impl Restore<'_> {
+    /// Changes nothing in the cluster.
+    pub(super) async fn plan(&mut self) -> Result<Vec<Placement>, ApiError> {
+        self.progress.step("comparing with the cluster", 0);
+        self.select_parts()?;
+        let manifest = &self.manifest;
+        let has_sealed = !manifest.secrets.0.is_empty() || !manifest.certificates.is_empty();
+        if has_sealed
+            && manifest
+                .recipient
+                .as_ref()
+                .is_none_or(|it| it.0 != self.key.public())
+        {
+            let remedy = "use the key file from the time of the backup; --volume works with either";
+            return Err(ApiError::invalid(
+                "key",
+                "the backup's secrets are sealed to another key",
+                remedy,
+            ));
+        }
+        let secrets = self
+            .cluster
+            .local
+            .secrets
+            .conflicts(&manifest.secrets.0, &self.key)
+            .await?;
+        manifest
+            .secrets
+            .0
+            .iter()
+            .try_for_each(|it| it.open(&self.key).map(drop))?;
+        let mut conflicts = BTreeSet::from_iter(secrets.iter().map(|it| format!("secret {it}")));
+        let nodes = self.cluster.local.read(views::nodes).await?;
+        self.map_nodes(&nodes)?;
+        let placements = self.place_volumes(&nodes, &mut conflicts).await?;
+        self.compare_jobs(&mut conflicts).await?;
+        for own in self
+            .cluster
+            .list_projects()
+            .await?
+            .items
+            .iter()
+            .filter(|it| has_settings(it))
+        {
+            let differs = |it: &&starling_api::ProjectView| {
+                it.name == own.name
+                    && (it.weight, &it.quota, &it.addresses)
+                        != (own.weight, &own.quota, &own.addresses)
+            };
+            conflicts.extend(
+                self.manifest
+                    .projects
+                    .iter()
+                    .find(differs)
+                    .map(|it| format!("settings of project {}", it.name)),
+            );
+        }
+        for (id, image) in &self.manifest.images {
+            let own = self
+                .cluster
+                .contents
+                .containers()
+                .inspect_image(&image.name)
+                .await;
+            if own.is_ok_and(|it| {
+                it.is_some_and(|it| it.id != *id && !self.manifest.images.contains_key(&it.id))
+            }) {
+                conflicts.insert(format!("image {}", image.name));
+            }
+        }
+        if conflicts.is_empty() || self.request.force {
+            return Ok(placements);
+        }
+        let listed =
+            Vec::from_iter(conflicts.iter().take(MAX_LISTED).map(String::as_str)).join(", ");
+        let more = if conflicts.len() > MAX_LISTED {
+            " and more"
+        } else {
+            ""
+        };
+        let text =
+            format!("nothing was changed, because the cluster has other data for {listed}{more}");
+        Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(
+            "use --force to replace it, or --volume NAME --as NEW to restore beside it",
+        ))
+    }
+
+    fn select_parts(&mut self) -> Result<(), ApiError> {
+        let (request, all) = (&self.request, &mut self.manifest);
+        let absent = |field, name: &str| {
+            ApiError::invalid(
+                field,
+                format!("the backup has no {field} `{}`", clipped(name)),
+                "--dry-run without this flag lists its parts",
+            )
+        };
+        match (&request.project, &request.volume, &request.rename) {
+            (None, None, None) => {}
+            (Some(project), None, None) => {
+                all.jobs.retain(|it| it.spec.0.project == *project);
+                if all.jobs.is_empty() {
+                    return Err(absent("project", project));
+                }
+                let specs = || all.jobs.iter().map(|it| &it.spec.0);
+                all.volumes.retain(|volume| {
+                    specs().any(|it| it.named_volumes().any(|it| it == volume.name))
+                });
+                all.images.retain(|id, _| {
+                    specs()
+                        .flat_map(|it| it.containers())
+                        .any(|it| it.resolved.ids.iter().any(|it| it.id == *id))
+                });
+                let source = all.sources.get(project);
+                all.contents.retain(|hash, _| {
+                    source == Some(hash)
+                        || specs()
+                            .flat_map(|it| it.contents())
+                            .any(|it| it.hash.to_string() == *hash)
+                });
+                all.certificates.retain(|host, _| {
+                    specs()
+                        .flat_map(|it| it.published())
+                        .any(|it| it.host == *host)
+                });
+                all.secrets.0.retain(|it| it.id.project == *project);
+                all.projects.retain(|it| it.name == *project);
+            }
+            (None, Some(name), rename) if rename.as_deref().is_none_or(is_name) => {
+                let mut volumes = Vec::from_iter(
+                    all.volumes
+                        .drain(..)
+                        .filter(|it| it.name == *name || it.label() == *name),
+                );
+                let Some(first) = volumes.first().map(|it| it.name.clone()) else {
+                    return Err(absent("volume", name));
+                };
+                volumes
+                    .iter_mut()
+                    .for_each(|it| it.name = rename.clone().unwrap_or_else(|| first.clone()));
+                let missing = all
+                    .missing
+                    .drain(..)
+                    .filter(|it| it.starts_with(&format!("volume {first}:")))
+                    .collect();
+                *all = Manifest {
+                    id: all.id.clone(),
+                    volumes,
+                    missing,
+                    ..Manifest::default()
+                };
+            }
+            _ => {
+                return Err(ApiError::invalid(
+                    "volume",
+                    "the selection or the new name is invalid",
+                    "use --project, or --volume with an optional --as",
+                ));
+            }
+        }
+        self.result.notes.extend(
+            all.missing
+                .iter()
+                .map(|it| format!("the backup is partial: {it}")),
+        );
+        // A job must not start with an empty volume in place of one that the backup lacks.
+        let names = all.jobs.iter().flat_map(|it| it.spec.0.kept_volumes());
+        let lost = names.filter(|name| {
+            !all.volumes.iter().any(|it| it.name == *name)
+                && all
+                    .missing
+                    .iter()
+                    .any(|it| it.starts_with(&format!("volume {name}:")))
+        });
+        for name in BTreeSet::from_iter(lost.map(str::to_owned)) {
+            self.skip_users_of(&name);
+        }
+        Ok(())
+    }
+
+    /// Gives the former nodes their new names, in volumes and in constraints.
+    fn map_nodes(&mut self, nodes: &[NodeView]) -> Result<(), ApiError> {
+        let map = &self.request.map;
+        if let Some(name) = map
+            .values()
+            .find(|name| !nodes.iter().any(|it| it.name == **name && is_live(it)))
+        {
+            return Err(ApiError::invalid(
+                "map",
+                format!("no reachable node is named `{}`", clipped(name)),
+                "`starling nodes` lists them",
+            ));
+        }
+        let constraints = self
+            .manifest
+            .jobs
+            .iter_mut()
+            .flat_map(|it| &mut it.spec.0.constraints)
+            .filter(|it| it.key == "name");
+        for name in constraints
+            .flat_map(|it| &mut it.values)
+            .chain(self.manifest.volumes.iter_mut().map(|it| &mut it.node))
+        {
+            if let Some(new) = map.get(name) {
+                name.clone_from(new);
+            }
+        }
+        Ok(())
+    }
+
+    /// The node of the same name. A volume with a home may also go to another node that can run its jobs.
+    fn node_for<'n>(&self, volume: &Volume, nodes: &'n [NodeView]) -> Option<&'n NodeView> {
+        let users = || {
+            self.manifest
+                .jobs
+                .iter()
+                .map(|it| &it.spec.0)
+                .filter(|it| it.named_volumes().any(|it| it == volume.name))
+        };
+        let able = nodes.iter().filter(|it| {
+            is_live(it) && (volume.kind == VolumeKind::Process || it.containers.is_some())
+        });
+        let able = able.filter(|it| {
+            it.name == volume.node
+                || volume.has_home && it.id.parse().is_ok_and(|id| self.cluster.is_admin(&id))
+        });
+        able.max_by_key(|node| {
+            (
+                node.name == volume.node,
+                users()
+                    .flat_map(|it| &it.constraints)
+                    .all(|it| it.met_by(&node.labels)),
+                node.is_self,
+                &node.id,
+            )
+        })
+    }
+
+    async fn place_volumes(
+        &mut self,
+        nodes: &[NodeView],
+        conflicts: &mut BTreeSet<String>,
+    ) -> Result<Vec<Placement>, ApiError> {
+        let (homes, journal) = (
+            self.cluster.list_volumes().await?.items,
+            self.cluster.local.backups.journal().restored,
+        );
+        let (mut placements, mut volumes) = (Vec::<Placement>::new(), Vec::new());
+        let unbound = self
+            .manifest
+            .jobs
+            .iter()
+            .map(|it| &it.spec.0)
+            .filter(|it| it.binding_volumes().next().is_none());
+        let local =
+            BTreeSet::from_iter(unbound.flat_map(|it| it.kept_volumes()).map(str::to_owned));
+        for mut volume in std::mem::take(&mut self.manifest.volumes) {
+            // A job that names its node would not follow a home elsewhere, and would start with an empty volume.
+            let becomes_home = volume.has_home
+                && !(local.contains(&volume.name) && homes.iter().any(|it| it.name == volume.name));
+            volume.has_home &= !local.contains(&volume.name);
+            let home = homes
+                .iter()
+                .find(|it| it.name == volume.name && volume.has_home);
+            let live_home =
+                home.and_then(|home| nodes.iter().find(|it| it.id == home.node.id && is_live(it)));
+            // The volumes of a former node stay together, because a job may use several.
+            let sibling = placements.iter().find(|it| {
+                it.volume.node == volume.node
+                    && volume.has_home
+                    && self.shares_job(&it.volume, &volume)
+            });
+            let sibling = sibling
+                .and_then(|sibling| nodes.iter().find(|it| it.id == sibling.node.to_string()));
+            let Some(node) = live_home
+                .or(sibling)
+                .or_else(|| self.node_for(&volume, nodes))
+            else {
+                let (label, old) = (volume.label(), &volume.node);
+                self.result.problems.push(format!("volume {label}: no node can take it; add the node {old}, or use --map {old}=NODE"));
+                self.skip_users_of(&volume.name);
+                continue;
+            };
+            let placement = Placement {
+                node: parse(&node.reference())?,
+                node_name: node.name.clone(),
+                becomes_home,
+                volume,
+            };
+            if placements.iter().any(|it| {
+                it.label() == placement.label() && it.volume.kind == placement.volume.kind
+            }) {
+                return Err(ApiError::invalid(
+                    "map",
+                    format!("two archives would become the {}", placement.label()),
+                    "map their nodes to different ones",
+                ));
+            }
+            let is_elsewhere = home.is_some() && live_home.is_none();
+            if is_elsewhere
+                || self
+                    .cluster
+                    .has_data_on(placement.node, placement.volume.name.clone())
+                    .await?
+            {
+                if !self.request.force
+                    && journal.0 == self.manifest.id
+                    && journal.1.contains(&placement.journal_entry())
+                {
+                    self.result.notes.push(format!(
+                        "{} was restored before, and keeps its data",
+                        placement.label()
+                    ));
+                    continue;
+                }
+                conflicts.insert(format!("volume {}", placement.volume.name));
+            }
+            volumes.push(placement.volume.clone());
+            placements.push(placement);
+        }
+        self.manifest.volumes = volumes;
+        Ok(placements)
+    }
+
+    fn shares_job(&self, one: &Volume, other: &Volume) -> bool {
+        self.manifest.jobs.iter().any(|job| {
+            [one, other]
+                .iter()
+                .all(|volume| job.spec.0.named_volumes().any(|it| it == volume.name))
+        })
+    }
+
+    async fn compare_jobs(&mut self, conflicts: &mut BTreeSet<String>) -> Result<(), ApiError> {
+        let running = self.cluster.jobs().await?.items;
+        let (jobs, force) = (std::mem::take(&mut self.manifest.jobs), self.request.force);
+        let compare = move |engine: &Engine| {
+            let table = engine.declarations();
+            let compared = jobs.into_iter().map(|job| {
+                let goal = table
+                    .service(&name_of(&job.spec.0))
+                    .and_then(|it| table.goal(it))
+                    .filter(|it| it.runs);
+                (
+                    goal.map(|it| it.spec.transition_to(&job.spec.0) == Transition::Keep),
+                    job,
+                )
+            });
+            Vec::from_iter(compared)
+        };
+        for (is_same, job) in self.cluster.local.read(compare).await? {
+            let is_running = running.iter().any(|it| {
+                !it.state.is_over() && (it.qualified_name() == job.name || it.id == job.name)
+            });
+            match is_same {
+                _ if job.undeclared.is_some() && is_running => self
+                    .result
+                    .notes
+                    .push(format!("job {} is running, and stays as it is", job.name)),
+                Some(true) if !force => self
+                    .result
+                    .notes
+                    .push(format!("job {} has the same definition already", job.name)),
+                _ => {
+                    conflicts.extend((is_same == Some(false)).then(|| format!("job {}", job.name)));
+                    self.manifest.jobs.push(job);
+                }
+            }
+        }
+        Ok(())
+    }
+}

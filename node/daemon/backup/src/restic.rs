@@ -1,0 +1,432 @@
+//! The calls of the program restic.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde::Deserialize;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::{Child, ChildStdin, Command};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::BackupError;
+use crate::key::Access;
+use crate::manifest::{self, Archive, Manifest};
+use crate::retention::{Part, Snapshot};
+
+/// The tag of all snapshots that retention may delete.
+const TAG: &str = "starling";
+/// Maximum time without data, and for a short command. restic retries a request for 15 minutes.
+const STALL_TIMEOUT: Duration = Duration::from_mins(30);
+/// Maximum time for a command that reads or rewrites much of the repository.
+const LONG_TIMEOUT: Duration = Duration::from_hours(7 * 24);
+/// Maximum size of a manifest or a list of snapshots, in bytes.
+const MAX_OUTPUT: usize = 256 << 20;
+/// Number of bytes of the last messages that are kept.
+const MAX_MESSAGES: usize = 16 << 10;
+/// Maximum length of restic's message in an error, in characters.
+const MAX_MESSAGE: usize = 400;
+/// Maximum size of one read, in bytes.
+const PIECE: usize = 256 << 10;
+/// The daemon's variables that restic gets.
+const INHERITED: &str = "PATH HOME SSH_AUTH_SOCK SSL_CERT_FILE SSL_CERT_DIR http_proxy https_proxy no_proxy HTTP_PROXY HTTPS_PROXY NO_PROXY";
+
+pub fn is_installed() -> bool {
+    std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
+        .any(|it| it.join("restic").is_file())
+}
+
+pub struct Repository {
+    pub access: Access,
+    /// Names this node in snapshots.
+    pub host: String,
+    /// The directory for restic's cache and temporary files. Without it, restic only reads, and takes no lock.
+    pub work_dir: Option<PathBuf>,
+}
+
+/// A running restic. Dropping it kills restic and its ssh.
+struct Process {
+    child: Child,
+    messages: JoinHandle<String>,
+    credentials: Vec<String>,
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        if let Some(pid) = self
+            .child
+            .id()
+            .and_then(|id| Pid::from_raw(id.cast_signed()))
+        {
+            let _ = kill_process_group(pid, Signal::KILL);
+        }
+    }
+}
+
+async fn tail(pipe: Option<impl AsyncRead + Unpin>) -> String {
+    let (Some(mut pipe), mut kept, mut buffer) = (pipe, VecDeque::new(), [0; 1_024]) else {
+        return String::new();
+    };
+    while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
+        kept.extend(&buffer[..count]);
+        kept.drain(..kept.len().saturating_sub(MAX_MESSAGES));
+    }
+    String::from_utf8_lossy(kept.make_contiguous()).into_owned()
+}
+
+/// The error that restic's messages describe.
+fn failure(messages: &str, credentials: &[String]) -> BackupError {
+    if messages.contains("wrong password or no key found") {
+        return BackupError::WrongKey;
+    }
+    if messages.contains("repository is already locked") {
+        return BackupError::Locked;
+    }
+    // A stack trace may follow the cause, and ssh's message precedes it.
+    let lines = messages
+        .lines()
+        .filter(|it| !it.starts_with('\t') && it.contains(' ') && !it.contains("retrying after"));
+    let mut text =
+        Vec::from_iter(lines.map(|it| it.trim_start_matches("Fatal: ")).take(3)).join("; ");
+    for value in credentials.iter().filter(|it| it.len() >= 8) {
+        text = text.replace(value, "[hidden]");
+    }
+    let text = String::from_iter(text.chars().take(MAX_MESSAGE));
+    BackupError::Restic(starling_api::text::plain(if text.is_empty() {
+        "it was killed"
+    } else {
+        &text
+    }))
+}
+
+impl Process {
+    /// The next part of the output, or `None` after a successful exit.
+    async fn next(&mut self, limit: Duration) -> Result<Option<Vec<u8>>, BackupError> {
+        let next = async {
+            let mut piece = Vec::with_capacity(PIECE);
+            if let Some(output) = &mut self.child.stdout
+                && output.read_buf(&mut piece).await? > 0
+            {
+                return Ok(Some(piece));
+            }
+            match self.child.wait().await?.success() {
+                true => Ok(None),
+                false => Err(failure(
+                    &(&mut self.messages).await.unwrap_or_default(),
+                    &self.credentials,
+                )),
+            }
+        };
+        timeout(limit, next)
+            .await
+            .map_err(|_| BackupError::Stalled)?
+    }
+
+    async fn output(mut self, limit: Duration) -> Result<Vec<u8>, BackupError> {
+        let mut all = Vec::new();
+        while let Some(piece) = self.next(limit).await? {
+            all.extend(piece);
+            if all.len() > MAX_OUTPUT {
+                return Err(BackupError::Restic("its output exceeds 256 MiB".to_owned()));
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// A snapshot that is being written. Dropping it stores none.
+pub struct Upload {
+    /// It is dropped first, because restic takes the end of its input for success.
+    process: Process,
+    input: ChildStdin,
+    hasher: blake3::Hasher,
+    file: String,
+}
+
+impl Upload {
+    pub async fn write(mut self, bytes: &[u8]) -> Result<Self, BackupError> {
+        self.hasher.update(bytes);
+        match timeout(STALL_TIMEOUT, self.input.write_all(bytes)).await {
+            Ok(Ok(())) => Ok(self),
+            Ok(Err(error)) => Err(self
+                .process
+                .output(STALL_TIMEOUT)
+                .await
+                .err()
+                .unwrap_or_else(|| error.into())),
+            Err(_) => Err(BackupError::Stalled),
+        }
+    }
+
+    /// The ID of the result may be abbreviated.
+    pub async fn finish(self) -> Result<Archive, BackupError> {
+        #[derive(Deserialize)]
+        struct Summary {
+            snapshot_id: String,
+        }
+        drop(self.input);
+        let output = self.process.output(STALL_TIMEOUT).await?;
+        let summary = output
+            .rsplit(|it| *it == b'\n')
+            .find_map(|it| serde_json::from_slice::<Summary>(it).ok());
+        let summary = summary
+            .filter(|it| !it.snapshot_id.is_empty())
+            .ok_or_else(|| BackupError::Restic("it reported no snapshot".to_owned()))?;
+        Ok(Archive {
+            file: self.file,
+            snapshot: summary.snapshot_id,
+            size: self.hasher.count(),
+            blake3: self.hasher.finalize().to_hex().to_string(),
+        })
+    }
+}
+
+/// An archive that is being read.
+pub struct Download {
+    process: Process,
+    hasher: blake3::Hasher,
+    archive: Archive,
+}
+
+impl Download {
+    /// The next piece. `None` confirms the archive's length and hash.
+    pub async fn read(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
+        let piece = self
+            .process
+            .next(STALL_TIMEOUT)
+            .await
+            .map_err(|error| match error {
+                BackupError::Restic(cause) => {
+                    BackupError::Restic(format!("cannot read {}: {cause}", self.archive.file))
+                }
+                other => other,
+            })?;
+        self.hasher.update(piece.as_deref().unwrap_or_default());
+        if self.hasher.count() > self.archive.size
+            || piece.is_none() && *self.hasher.finalize().to_hex() != *self.archive.blake3
+        {
+            return Err(BackupError::Damaged(format!(
+                "{} differs from its manifest",
+                self.archive.file
+            )));
+        }
+        Ok(piece)
+    }
+}
+
+impl Repository {
+    fn start(&self, arguments: &[&str], input: Stdio) -> Result<Process, BackupError> {
+        let mut command = Command::new("restic");
+        let inherited = INHERITED
+            .split(' ')
+            .filter_map(|name| Some((name, std::env::var_os(name)?)));
+        command
+            .env_clear()
+            .envs(inherited)
+            .envs(self.access.environment())
+            .arg("--quiet")
+            .args(arguments);
+        match &self.work_dir {
+            Some(dir) => command
+                .env("RESTIC_CACHE_DIR", dir.join("cache"))
+                .env("TMPDIR", dir),
+            None => command.args(["--no-cache", "--no-lock"]),
+        };
+        command
+            .stdin(input)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .process_group(0);
+        let mut child = command.spawn().map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => BackupError::NoRestic,
+            _ => error.into(),
+        })?;
+        Ok(Process {
+            messages: tokio::spawn(tail(child.stderr.take())),
+            child,
+            credentials: self.access.variables.values().cloned().collect(),
+        })
+    }
+
+    async fn run(&self, arguments: &[&str], limit: Duration) -> Result<Vec<u8>, BackupError> {
+        self.start(arguments, Stdio::null())?.output(limit).await
+    }
+
+    pub async fn create(&self) -> Result<(), BackupError> {
+        self.run(&["init"], STALL_TIMEOUT).await.map(drop)
+    }
+
+    /// Removes the locks of processes that have died.
+    pub async fn unlock(&self) -> Result<(), BackupError> {
+        self.run(&["unlock"], STALL_TIMEOUT).await.map(drop)
+    }
+
+    /// The snapshots of Starling, oldest first.
+    pub async fn snapshots(&self) -> Result<Vec<Snapshot>, BackupError> {
+        #[derive(Deserialize)]
+        struct Listed {
+            id: String,
+            time: String,
+            hostname: String,
+            tags: Vec<String>,
+        }
+        let mut process = self.start(&["snapshots", "--json", "--tag", TAG], Stdio::null())?;
+        let messages =
+            std::mem::replace(&mut process.messages, tokio::spawn(async { String::new() }));
+        let (output, credentials) = (
+            process.output(STALL_TIMEOUT).await,
+            Vec::from_iter(self.access.variables.values().cloned()),
+        );
+        let messages = timeout(STALL_TIMEOUT, messages)
+            .await
+            .map_err(|_| BackupError::Stalled)?
+            .unwrap_or_default();
+        // restic skips a snapshot that it cannot read, and succeeds. It may be a manifest.
+        if matches!(output, Err(BackupError::Restic(_))) || messages.contains("load snapshot") {
+            return Err(failure(&messages, &credentials));
+        }
+        let listed: Option<Vec<Listed>> =
+            serde_json::from_slice(&output?).map_err(io::Error::from)?;
+        let all = listed.into_iter().flatten().filter_map(|it| {
+            let part = Part::ALL
+                .into_iter()
+                .find(|part| it.tags.iter().any(|tag| tag == part.tag()))?;
+            let at_ms = it
+                .time
+                .parse::<jiff::Timestamp>()
+                .ok()?
+                .as_millisecond()
+                .try_into()
+                .ok()?;
+            let run = it
+                .tags
+                .iter()
+                .find_map(|tag| tag.strip_prefix("run="))?
+                .to_owned();
+            Some(Snapshot {
+                id: it.id,
+                at_ms,
+                host: it.hostname,
+                part,
+                run,
+            })
+        });
+        let mut all = Vec::from_iter(all);
+        all.sort_by_key(|it| it.at_ms);
+        Ok(all)
+    }
+
+    pub fn upload(&self, run: &str, part: Part, file: &str) -> Result<Upload, BackupError> {
+        let (tags, name) = (
+            format!("--tag={TAG},{},run={run}", part.tag()),
+            format!("--stdin-filename={file}"),
+        );
+        let mut process = self.start(
+            &[
+                "backup", "--json", "--stdin", &name, &tags, "--host", &self.host,
+            ],
+            Stdio::piped(),
+        )?;
+        let input = process
+            .child
+            .stdin
+            .take()
+            .ok_or_else(|| io::Error::from(io::ErrorKind::BrokenPipe))?;
+        Ok(Upload {
+            process,
+            input,
+            hasher: blake3::Hasher::new(),
+            file: file.to_owned(),
+        })
+    }
+
+    fn dump(&self, snapshot: &str, file: &str) -> Result<Process, BackupError> {
+        if snapshot.is_empty() || !snapshot.bytes().all(|it| it.is_ascii_hexdigit()) {
+            return Err(BackupError::Damaged(
+                "a snapshot's ID is invalid".to_owned(),
+            ));
+        }
+        self.start(&["dump", snapshot, &format!("/{file}")], Stdio::null())
+    }
+
+    pub fn download(&self, archive: &Archive) -> Result<Download, BackupError> {
+        Ok(Download {
+            process: self.dump(&archive.snapshot, &archive.file)?,
+            hasher: blake3::Hasher::new(),
+            archive: archive.clone(),
+        })
+    }
+
+    /// `None` if the manifest is a fragment. restic stores one if the daemon dies while it writes.
+    pub async fn manifest(&self, snapshot: &str) -> Result<Option<Manifest>, BackupError> {
+        let bytes = self
+            .dump(snapshot, manifest::FILE)?
+            .output(STALL_TIMEOUT)
+            .await?;
+        match serde_json::from_slice::<serde::de::IgnoredAny>(&bytes) {
+            Err(error) if error.is_eof() => Ok(None),
+            _ => Manifest::read(&bytes).map(Some),
+        }
+    }
+
+    /// Checks the structure, and reads the part `(n, of)` of the data.
+    pub async fn check(&self, (part, parts): (u64, u64)) -> Result<(), BackupError> {
+        let checked = self
+            .run(
+                &["check", &format!("--read-data-subset={part}/{parts}")],
+                LONG_TIMEOUT,
+            )
+            .await;
+        match checked {
+            // A lost connection also fails the check.
+            Err(BackupError::Restic(cause))
+                if cause != "it was killed"
+                    && !cause.contains("lock")
+                    && self.snapshots().await.is_ok() =>
+            {
+                Err(BackupError::Damaged(cause))
+            }
+            other => other.map(drop),
+        }
+    }
+
+    pub async fn forget(&self, snapshots: &[String]) -> Result<(), BackupError> {
+        for some in snapshots.chunks(500) {
+            let arguments = Vec::from_iter(
+                ["forget"]
+                    .into_iter()
+                    .chain(some.iter().map(String::as_str)),
+            );
+            self.run(&arguments, STALL_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the data that no snapshot has. Without `repacks` that needs hardly any free space.
+    pub async fn prune(&self, repacks: bool) -> Result<(), BackupError> {
+        let arguments: &[&str] = if repacks {
+            &["prune"]
+        } else {
+            &["prune", "--max-repack-size=0"]
+        };
+        self.run(arguments, LONG_TIMEOUT).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_has_the_cause_without_retries_traces_or_credentials() {
+        let messages = "Save(<data/1>) returned error, retrying after 1s: full\nFatal: key hunter2222 has no quota\nmain.run\n\tmain.go:1 x\n";
+        assert_eq!(
+            failure(messages, &["hunter2222".to_owned()]).to_string(),
+            "restic failed: key [hidden] has no quota"
+        );
+    }
+}
