@@ -124,7 +124,7 @@ fn explain_implicit_constraint(constraint: &Constraint) -> Option<String> {
     }
     if let Some(address) = crate::subnet::required(constraint) {
         return Some(format!(
-            "node cannot hold the address {address}: it is in another subnet, or its daemon is not root or too old"
+            "node cannot hold the address {address}: it is in another subnet or is no host address, or the daemon is not root or too old"
         ));
     }
     let mut all = Capability::ALL.iter();

@@ -63,6 +63,18 @@ impl JobSpec {
                 "no port of the task would be reachable at the address",
                 "add `ports` such as `53:53/udp`",
             ),
+            _ if has_own_network
+                && self.addresses().any(|it| it.is_ipv6())
+                && self
+                    .ports()
+                    .iter()
+                    .any(|it| it.transport == crate::Transport::Udp) =>
+            {
+                refuse(
+                    "UDP replies from a forwarded port would not come from the IPv6 address",
+                    "use only an IPv4 address, or the host's network",
+                )
+            }
             _ => Ok(()),
         }
     }

@@ -24,7 +24,7 @@ use crate::{units, values};
 /// Maximum size of a key or a file of variables, in bytes.
 const MAX_FILE: u64 = 64 << 10;
 /// Interval between lines of progress if standard error is not a terminal.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Back up the whole cluster with restic
 #[derive(Args, Debug)]
@@ -137,7 +137,11 @@ fn selection(text: &str) -> Result<SelectBackup, String> {
     let mut selected = SelectBackup::default();
     match text.len() == 12 && text.bytes().all(|it| it.is_ascii_hexdigit()) {
         true => selected.id = Some(text.to_ascii_lowercase()),
-        false => selected.at_ms = Some(values::moment(text)?),
+        false => {
+            selected.at_ms = Some(
+                values::moment(text).map_err(|error| format!("{error}; or a backup's whole ID"))?,
+            )
+        }
     }
     Ok(selected)
 }
@@ -419,7 +423,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<ExitCode, CliError> {
     let client = args.common.connect.client()?;
     let Some(mut result) = follow(
         client.restore_backup(&request),
-        "interrupted; repeat the command to continue",
+        "interrupted; repeat the command to continue, which also starts the services that it has stopped",
     )
     .await?
     else {

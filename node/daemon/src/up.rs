@@ -58,7 +58,7 @@ pub(crate) enum Shutdown {
 fn start_log(format: LogFormat) {
     let filter = tracing_subscriber::EnvFilter::try_from_env("STARLING_LOG").unwrap_or_else(|_| {
         tracing_subscriber::EnvFilter::new(
-            "info,libp2p_swarm=warn,libp2p_mdns=error,netlink_packet_route=error,yamux=error",
+            "info,libp2p_swarm=warn,libp2p_mdns=error,netlink_packet_route=error,netlink_proto=error,yamux=error",
         )
     });
     let colours = std::io::IsTerminal::is_terminal(&std::io::stderr());

@@ -14,6 +14,7 @@ use starling_wire::Time;
 
 use crate::projects::checksum;
 use candidacy::Candidacy;
+pub use candidacy::LIFETIME;
 
 /// The label with the addresses that a node is ready to take.
 pub(crate) const STANDBY_LABEL: &str = "standby-addresses";
@@ -50,6 +51,8 @@ pub struct Interfaces {
     pub fixed: BTreeSet<IpAddr>,
     /// The floating addresses, which an earlier daemon may have left.
     pub floating: BTreeSet<IpAddr>,
+    /// Those of them that outlive a renewal, so that no running daemon holds them.
+    pub extended: BTreeSet<IpAddr>,
 }
 
 impl Interfaces {
@@ -215,6 +218,7 @@ impl Addresses {
                 // Only a new daemon adopts addresses.
                 self.interfaces = Interfaces {
                     floating: BTreeSet::new(),
+                    extended: BTreeSet::new(),
                     ..interfaces
                 };
                 self.all
@@ -269,6 +273,15 @@ impl Addresses {
             it.set_readiness(readiness.copied().unwrap_or(Readiness::Gone), lan);
             readiness.is_some() || it.holds()
         });
+        // After a reload with another configuration, the kernel's replies would keep the candidates from the address.
+        for address in std::mem::take(&mut self.interfaces.extended) {
+            if !wanted.keys().any(|it| it.0 == address)
+                && let Ok(link) = self.interfaces.link_for(address, None)
+            {
+                lan.actions
+                    .push(AddressAction::Run(address, link, Operation::Release));
+            }
+        }
         let left = std::mem::take(&mut self.interfaces.floating);
         for ((address, user), readiness) in wanted {
             self.all.entry(*address).or_insert_with(|| {

@@ -74,6 +74,9 @@ pub struct Job {
     /// The count of the last `scale` or `apply`.
     pub count: Option<u32>,
     pub spec: Encoded<JobSpec>,
+    /// Whether it had not started yet because of its `after`.
+    #[serde(default)]
+    pub is_waiting: bool,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -163,7 +163,8 @@ impl Secrets {
             if own.is_some_and(|it| {
                 it.id.version != *renamed.get(&last.id).unwrap_or(&last.id.version)
             }) {
-                store(last, false).await?;
+                let version = store(last, false).await?.version;
+                renamed.extend(version.and_then(|it| Some((last.id.clone(), it.parse().ok()?))));
             }
         }
         Ok(renamed)

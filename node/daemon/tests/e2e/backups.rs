@@ -554,3 +554,61 @@ async fn another_node_schedules_backups_to_sftp_also_after_a_reload() {
     .await;
     world.end().await;
 }
+
+#[tokio::test]
+async fn no_service_starts_with_a_part_of_its_volumes_a_later_version_or_a_failed_migration() {
+    if !has_programs(&["restic"]) {
+        return;
+    }
+    let (dir, world) = (temp_dir(), World::of(1).await);
+    let file = dir.path().join("shop.toml");
+    let apply = async |version: u32, ready: bool| {
+        let jobs = format!(
+            r#"[[job]]
+project = "shop"
+name = "store"
+restart = "always"
+volumes = ["one", "two"]
+ready = {{ command = ["{ready}"] }}
+update = {{ watch = "1s" }}
+command = ["sh", "-c", "for it in $STARLING_VOLUME_ONE $STARLING_VOLUME_TWO; do echo {version} >>$it/notes.txt; done; exec sleep 1000"]
+"#
+        );
+        fs::write(&file, jobs).unwrap();
+        let detach = if ready { "--json" } else { "--detach" };
+        world
+            .cli(0, &["apply", detach, "-f", text(&file)])
+            .await
+            .ok();
+    };
+    let has = |expected: &'static str| {
+        let volumes = world.member(0).dir.join("volumes");
+        until_true(expected, SOON, move || {
+            ["one", "two"].iter().all(|it| {
+                fs::read_to_string(volumes.join(it).join("notes.txt"))
+                    .is_ok_and(|it| it == expected)
+            })
+        })
+    };
+    apply(1, true).await;
+    has("1\n").await;
+    let gated = "[[job]]\nproject = 'p'\nname = 'migrate'\ncommand = ['sleep', '1000']\n\
+                 [[job]]\nproject = 'p'\nname = 'app'\nrestart = 'always'\nafter = ['migrate:succeeded']\ncommand = ['sleep', '1000']";
+    fs::write(&file, gated).unwrap();
+    world
+        .cli(0, &["apply", "--detach", "-f", text(&file)])
+        .await
+        .ok();
+    apply(2, false).await;
+    has("1\n2\n").await;
+    let key = init(&world, dir.path(), &[text(&dir.path().join("repository"))]).await;
+    world.cli(0, &["backup", "now"]).await.ok();
+    world.cli(0, &["down", "p"]).await.ok();
+    let error = world.cli(0, &["restore", &key, "--force"]).await.fails(1);
+    assert!(
+        error.contains("p/app: it was still waiting for migrate"),
+        "{error}"
+    );
+    has("1\n2\n1\n").await;
+    world.end().await;
+}

@@ -19,7 +19,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which a holder renews and announces the address.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The kernel removes the address after this time, so a dead or frozen daemon cannot keep it.
-const LIFETIME: Duration = Duration::from_secs(3);
+pub const LIFETIME: Duration = Duration::from_secs(3);
 /// Unanswered probes after which the first candidate takes the address. Each later rank waits for one more.
 const MISSES: u32 = 4;
 /// The same on Wi-Fi, which stalls for seconds.

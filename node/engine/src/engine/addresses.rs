@@ -3,6 +3,7 @@
 use core::net::IpAddr;
 use std::collections::BTreeMap;
 
+use starling_gossip::MemberState;
 use starling_placement::subnet::listed;
 use starling_wire::labels::{INGRESS_ADDRESS, INGRESS_GRANT};
 use starling_wire::{NodeStatic, Time};
@@ -51,6 +52,17 @@ impl Engine {
         fixed
     }
 
+    /// Whether this node reaches no other, while several others may still reach each other and their tasks.
+    fn is_cut_off(&self) -> bool {
+        let others = || {
+            self.gossip
+                .members()
+                .filter(|it| it.node != self.gossip.me())
+        };
+        !others().any(|it| it.state.is_live())
+            && others().filter(|it| it.state == MemberState::Dead).count() > 1
+    }
+
     fn wanted_addresses(&self) -> BTreeMap<(IpAddr, User), Readiness> {
         let serving = |is_fit: bool| match is_fit && !self.host.is_draining() {
             true => Readiness::Ready,
@@ -63,7 +75,10 @@ impl Engine {
                 .gossip
                 .roster()
                 .granted(&self.gossip.me(), INGRESS_GRANT);
-            wanted.insert((address, User::Ingress), serving(has_keys));
+            wanted.insert(
+                (address, User::Ingress),
+                serving(has_keys && !self.is_cut_off()),
+            );
         }
         for (job, spec) in self.hosted().filter_map(|it| Some((it.job, it.spec?))) {
             for address in spec.addresses() {

@@ -100,6 +100,11 @@ impl World {
                 })
                 .collect(),
             fixed: BTreeSet::new(),
+            extended: held
+                .clone()
+                .filter(|(_, until)| **until > self.now + starling_engine::addresses::LIFETIME)
+                .map(|((address, _), _)| *address)
+                .collect(),
             floating: held.map(|((address, _), _)| *address).collect(),
         };
         self.deliver_lan(

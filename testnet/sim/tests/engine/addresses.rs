@@ -111,13 +111,14 @@ fn one_candidate_follows_a_power_cut_and_the_returning_node_takes_nothing_back()
 }
 
 #[test]
-fn each_side_of_a_split_lan_has_a_holder_but_a_failure_of_gossip_moves_nothing() {
+fn each_side_of_a_split_lan_has_a_holder_but_a_failure_of_gossip_adds_none() {
     for seed in 0..8 {
         let (mut world, mut others) = lan(seed, 3);
         let first = [holder(&world, INGRESS)];
         others.retain(|it| *it != first[0]);
         world.lan.ignores_partitions = true;
-        world.cut(&first, &others);
+        // The node outside the LAN is on the holder's side.
+        world.cut(&[first[0], others[2]], &others[..2]);
         stays(&mut world, INGRESS, &first, 30);
         world.lan.ignores_partitions = false;
         world.run_for(2 * SECOND);
@@ -127,6 +128,39 @@ fn each_side_of_a_split_lan_has_a_holder_but_a_failure_of_gossip_moves_nothing()
         let last = [holder(&world, INGRESS)];
         stays(&mut world, INGRESS, &last, 20);
     }
+}
+
+#[test]
+fn a_holder_that_reaches_no_node_hands_the_ingress_over() {
+    for seed in 0..8 {
+        let (mut world, mut others) = lan(seed, 3);
+        let first = holder(&world, INGRESS);
+        others.retain(|it| *it != first);
+        world.lan.ignores_partitions = true;
+        world.cut(&[first], &others);
+        assert!(!world.run_until(15 * SECOND, |it| it.reached_at(INGRESS).is_none()));
+        let next = [holder(&world, INGRESS)];
+        assert_ne!(next, [first], "seed {seed}");
+        world.heal();
+        stays(&mut world, INGRESS, &next, 20);
+    }
+}
+
+#[test]
+fn a_reload_without_the_address_releases_it() {
+    let (mut world, _) = lan(1, 3);
+    let first = holder(&world, INGRESS);
+    world.exit_for_reload(first);
+    world
+        .machines
+        .get_mut(&first)
+        .unwrap()
+        .fixed
+        .labels
+        .remove(INGRESS_ADDRESS);
+    world.boot(first);
+    world.run_for(2 * SECOND);
+    assert_ne!(holder(&world, INGRESS), first);
 }
 
 #[test]

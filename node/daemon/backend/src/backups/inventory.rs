@@ -8,7 +8,7 @@ use starling_api::ApiError;
 use starling_api::text::qualified;
 use starling_backup::manifest::{Encoded, Job, Manifest, Node};
 use starling_engine::Engine;
-use starling_engine::declared::name_of;
+use starling_engine::declared::{Progress, name_of};
 use starling_gossip::MemberState;
 use starling_peer::secrets::Recipient;
 use starling_secrets::Sealed;
@@ -73,11 +73,22 @@ fn add_declared(engine: &Engine, manifest: &mut Manifest) {
         );
         match table.goal(service) {
             Some(goal) if goal.runs && goal.count != Some(0) => {
+                // An update may still fail, and the restored service could not roll back.
+                let serving = service
+                    .current
+                    .as_ref()
+                    .filter(|_| matches!(table.progress(service), Progress::Updating(_)));
+                let serving = serving.and_then(|it| table.definition(it.spec));
+                manifest
+                    .not_covered
+                    .extend(serving.map(|_| format!("the unfinished update of {name}")));
+                let is_waiting = service.current.as_ref().is_none_or(|it| it.is_gated);
                 manifest.jobs.push(Job {
                     name,
                     undeclared: None,
                     count: goal.count,
-                    spec: Encoded(goal.spec.definition()),
+                    spec: Encoded(serving.unwrap_or(&goal.spec).definition()),
+                    is_waiting,
                 });
                 let source = table.revisions(project).last().and_then(|it| it.1.source);
                 manifest
@@ -316,6 +327,7 @@ impl Cluster {
                 name,
                 undeclared: Some(Encoded(id)),
                 count: None,
+                is_waiting: false,
                 spec: Encoded(spec),
             });
         }

@@ -215,6 +215,14 @@ impl Restore<'_> {
                 });
             }
         }
+        self.stop_users(&placements).await?;
+        // After an interruption, a volume must not pass for restored because of an earlier restore.
+        let forget = |journal: &mut journal::Journal| {
+            placements
+                .iter()
+                .for_each(|it| _ = journal.restored.1.remove(&it.journal_entry()))
+        };
+        self.cluster.local.backups.change(forget).await;
         for placement in placements {
             let filled = self.fill(&placement).await;
             if !self.note(placement.label(), filled) {
@@ -224,6 +232,26 @@ impl Restore<'_> {
         self.restore_jobs(author).await;
         if self.is_whole() {
             self.restore_settings().await?;
+        }
+        Ok(())
+    }
+
+    /// A service would otherwise restart with one of its volumes restored, or with its present version on the old data.
+    async fn stop_users(&self, placements: &[Placement]) -> Result<(), ApiError> {
+        let is_replaced = |name: &str| placements.iter().any(|it| it.volume.name == name);
+        let users = self.manifest.jobs.iter().filter(|it| {
+            self.request.force
+                && it.undeclared.is_none()
+                && it.spec.0.named_volumes().any(is_replaced)
+        });
+        let mut names = Vec::from_iter(users.map(|it| name_of(&it.spec.0)));
+        let running = move |engine: &Engine| {
+            let table = engine.declarations();
+            names.retain(|name| table.service(name).is_some_and(|it| table.should_run(it)));
+            names
+        };
+        for name in self.cluster.local.read(running).await? {
+            self.cluster.write(Change::Edit(name, Edit::stop())).await?;
         }
         Ok(())
     }

@@ -471,6 +471,11 @@ impl Run<'_> {
         }
         sources
             .retain(|source| !specs().any(|it| it.volumes_without_backup().contains(&source.name)));
+        let (used, needed): (BTreeSet<_>, BTreeSet<_>) = (
+            specs().flat_map(|it| it.named_volumes()).collect(),
+            specs().flat_map(|it| it.kept_volumes()).collect(),
+        );
+        sources.retain(|it| needed.contains(&*it.name) || !used.contains(&*it.name));
         let together = specs()
             .map(|it| it.kept_volumes().map(str::to_owned).collect())
             .chain(homes.iter().map(|it| it.group.iter().cloned().collect()));
@@ -518,7 +523,8 @@ impl Run<'_> {
                 .cloned(),
         );
         let cause = match captured {
-            Err(error) => error.to_string(),
+            Err(error) if error.message.contains(&source.node_name) => error.to_string(),
+            Err(error) => format!("on {}, {error}", source.node_name),
             Ok(_) if new.is_empty() && !old.is_empty() => {
                 format!("{} has none of its data", source.node_name)
             }

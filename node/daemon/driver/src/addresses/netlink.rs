@@ -14,7 +14,7 @@ use rtnetlink::packet_route::address::{
 };
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkLayerType, LinkMessage};
 use rtnetlink::{AddressAddRequest, Handle, MulticastGroup};
-use starling_engine::addresses::{Interfaces, Link, Mac, RELOAD_LIFETIME};
+use starling_engine::addresses::{Interfaces, LIFETIME, Link, Mac, RELOAD_LIFETIME};
 use starling_placement::subnet::Subnet;
 
 /// Maximum time for one request.
@@ -112,6 +112,14 @@ impl Netlink {
         for (message, subnet) in addresses.iter().filter_map(|it| Some((it, subnet_of(it)?))) {
             if is_floating(message) {
                 found.floating.insert(subnet.address);
+                let is_extended = |it: &AddressAttribute| matches!(it, AddressAttribute::CacheInfo(it) if u64::from(it.ifa_valid) > LIFETIME.as_secs());
+                found.extended.extend(
+                    message
+                        .attributes
+                        .iter()
+                        .any(is_extended)
+                        .then_some(subnet.address),
+                );
                 continue;
             }
             found.fixed.insert(subnet.address);

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use starling_api::{ApiError, NodeState, NodeView, VolumeKind, clipped, codes};
-use starling_backup::manifest::{Manifest, Volume};
+use starling_backup::manifest::{Job, Manifest, Volume};
 use starling_engine::Engine;
 use starling_engine::declared::name_of;
 use starling_http::Backend as _;
+use starling_spec::after::Condition;
 use starling_views::views;
 use starling_wire::NodeId;
 use starling_wire::declared::Transition;
@@ -48,7 +49,30 @@ impl Restore<'_> {
     /// Changes nothing in the cluster.
     pub(super) async fn plan(&mut self) -> Result<Vec<Placement>, ApiError> {
         self.progress.step("comparing with the cluster", 0);
+        if let Some(name) = self.request.map.keys().find(|it| {
+            !self.manifest.nodes.contains_key(*it)
+                && self
+                    .manifest
+                    .volumes
+                    .iter()
+                    .all(|volume| volume.node != **it)
+        }) {
+            let known = Vec::from_iter(
+                self.manifest
+                    .nodes
+                    .keys()
+                    .take(MAX_LISTED)
+                    .map(String::as_str),
+            )
+            .join(", ");
+            return Err(ApiError::invalid(
+                "map",
+                format!("the backup has no node `{}`", clipped(name)),
+                format!("its nodes are {known}"),
+            ));
+        }
         self.select_parts()?;
+        self.check_finished_steps();
         let manifest = &self.manifest;
         let has_sealed = !manifest.secrets.0.is_empty() || !manifest.certificates.is_empty();
         if has_sealed
@@ -127,7 +151,7 @@ impl Restore<'_> {
         let text =
             format!("nothing was changed, because the cluster has other data for {listed}{more}");
         Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(
-            "use --force to replace it, or --volume NAME --as NEW to restore beside it",
+            "use --force to replace it; --volume NAME --as NEW restores a volume beside the present one",
         ))
     }
 
@@ -199,7 +223,7 @@ impl Restore<'_> {
                 return Err(ApiError::invalid(
                     "volume",
                     "the selection or the new name is invalid",
-                    "use --project, or --volume with an optional --as",
+                    "use --project, or --volume with an optional --as of at least two letters, digits, `_`, `.` and `-`",
                 ));
             }
         }
@@ -221,6 +245,37 @@ impl Restore<'_> {
             self.skip_users_of(&name);
         }
         Ok(())
+    }
+
+    /// A backup has no job that runs once, such as a migration, so a restored service does not wait for one.
+    fn check_finished_steps(&mut self) {
+        let steps = |job: &Job| {
+            Vec::from_iter(
+                job.spec
+                    .0
+                    .after
+                    .iter()
+                    .filter(|it| it.condition == Condition::Succeeded)
+                    .map(|it| it.name.clone()),
+            )
+        };
+        for job in self
+            .manifest
+            .jobs
+            .extract_if(.., |it| it.is_waiting && !steps(it).is_empty())
+        {
+            self.result.problems.push(format!(
+                "job {}: it was still waiting for {} to succeed; apply the project's file",
+                job.name,
+                steps(&job).join(", ")
+            ));
+        }
+        let all = self.manifest.jobs.iter().flat_map(|job| {
+            steps(job)
+                .into_iter()
+                .map(|it| format!("{}/{it}", job.spec.0.project))
+        });
+        self.result.notes.extend(BTreeSet::from_iter(all).iter().map(|it| format!("the finished job {it} is not restored, so the next `apply` of its file runs it again")));
     }
 
     /// Gives the former nodes their new names, in volumes and in constraints.
@@ -299,6 +354,7 @@ impl Restore<'_> {
             .filter(|it| it.binding_volumes().next().is_none());
         let local =
             BTreeSet::from_iter(unbound.flat_map(|it| it.kept_volumes()).map(str::to_owned));
+        let (mut unplaced, mut has_node) = (Vec::new(), BTreeSet::new());
         for mut volume in std::mem::take(&mut self.manifest.volumes) {
             // A job that names its node would not follow a home elsewhere, and would start with an empty volume.
             let becomes_home = volume.has_home
@@ -321,9 +377,7 @@ impl Restore<'_> {
                 .or(sibling)
                 .or_else(|| self.node_for(&volume, nodes))
             else {
-                let (label, old) = (volume.label(), &volume.node);
-                self.result.problems.push(format!("volume {label}: no node can take it; add the node {old}, or use --map {old}=NODE"));
-                self.skip_users_of(&volume.name);
+                unplaced.push(volume);
                 continue;
             };
             let placement = Placement {
@@ -335,12 +389,20 @@ impl Restore<'_> {
             if placements.iter().any(|it| {
                 it.label() == placement.label() && it.volume.kind == placement.volume.kind
             }) {
+                if self.is_on_each_node(&placement.volume) {
+                    self.result.notes.push(format!(
+                        "several former nodes had the {}, which gets the data of one",
+                        placement.label()
+                    ));
+                    continue;
+                }
                 return Err(ApiError::invalid(
                     "map",
                     format!("two archives would become the {}", placement.label()),
                     "map their nodes to different ones",
                 ));
             }
+            has_node.insert(placement.volume.name.clone());
             let is_elsewhere = home.is_some() && live_home.is_none();
             if is_elsewhere
                 || self
@@ -363,8 +425,32 @@ impl Restore<'_> {
             volumes.push(placement.volume.clone());
             placements.push(placement);
         }
+        for volume in unplaced {
+            let (label, old) = (volume.label(), &volume.node);
+            let text = format!(
+                "volume {label}: no node can take it; add the node {old}, or use --map {old}=NODE"
+            );
+            // A job that runs on each node needs no data of a node that no longer exists.
+            if self.is_on_each_node(&volume) && has_node.contains(&volume.name) {
+                self.result.notes.push(text);
+            } else {
+                self.result.problems.push(text);
+                self.skip_users_of(&volume.name);
+            }
+        }
         self.manifest.volumes = volumes;
         Ok(placements)
+    }
+
+    fn is_on_each_node(&self, volume: &Volume) -> bool {
+        let mut users = self
+            .manifest
+            .jobs
+            .iter()
+            .map(|it| &it.spec.0)
+            .filter(|it| it.named_volumes().any(|it| it == volume.name))
+            .peekable();
+        users.peek().is_some() && users.all(|it| it.sharing.each_node)
     }
 
     fn shares_job(&self, one: &Volume, other: &Volume) -> bool {
@@ -396,6 +482,19 @@ impl Restore<'_> {
             let is_running = running.iter().any(|it| {
                 !it.state.is_over() && (it.qualified_name() == job.name || it.id == job.name)
             });
+            let replaced = job
+                .spec
+                .0
+                .named_volumes()
+                .filter(|name| self.manifest.volumes.iter().any(|it| it.name == *name));
+            let has_several = replaced.count() > 1;
+            if force && job.undeclared.is_some() && is_running && has_several {
+                let text = format!(
+                    "job {} would restart between the restores of its volumes",
+                    job.name
+                );
+                return Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy("stop it first"));
+            }
             match is_same {
                 _ if job.undeclared.is_some() && is_running => self
                     .result
