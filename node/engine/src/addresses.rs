@@ -14,6 +14,7 @@ use starling_wire::Time;
 
 use crate::projects::checksum;
 use candidacy::Candidacy;
+pub(crate) use candidacy::HANDOVER;
 pub use candidacy::LIFETIME;
 
 /// The label with the addresses that a node is ready to take.

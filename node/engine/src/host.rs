@@ -259,6 +259,7 @@ impl Host {
             self.check_slowdowns(ctx);
         }
         self.timeout_tick(ctx);
+        self.end_handovers(ctx);
         self.framework_tick(ctx);
         self.lease_tick(ctx);
         self.expire_sleepers(ctx);

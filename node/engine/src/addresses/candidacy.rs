@@ -28,6 +28,8 @@ const WIRELESS_MISSES: u32 = 20;
 const MAX_RANK: u32 = 2;
 /// Number of offers after which every rank has had its turn.
 const OFFERS: u32 = MAX_RANK + 2;
+/// The duration of those offers.
+pub(crate) const HANDOVER: Duration = PROBE_INTERVAL.saturating_mul(OFFERS);
 /// A machine that answers for this long without a holder's announcement is foreign. It exceeds [`LIFETIME`].
 const FOREIGN_AFTER: Duration = Duration::from_secs(5);
 /// Unanswered probes, one per second, after which a foreign machine's address counts as free. It may only be rebooting.

@@ -29,6 +29,8 @@ pub(super) struct Workloads {
     fetches: fetches::Fetches,
     /// When running tasks time out.
     timeouts: BTreeSet<(Time, TaskId, Epoch)>,
+    /// When the halted tasks that serve a floating address are signalled.
+    handovers: BTreeSet<(Time, TaskId, Epoch)>,
 }
 
 impl Workloads {
@@ -61,17 +63,25 @@ impl Workloads {
 
     /// Removes and returns the earliest timeout that is due.
     fn pop_timeout(&mut self, now: Time) -> Option<(TaskId, Epoch)> {
-        self.timeouts.first().filter(|(at, ..)| *at <= now)?;
-        self.timeouts
-            .pop_first()
-            .map(|(_, task, epoch)| (task, epoch))
+        pop_due(&mut self.timeouts, now)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        let timeout = self.timeouts.first().map(|(at, ..)| *at);
-        let deadlines = [timeout, self.cold_start, self.frameworks.next_deadline()];
+        let [timeout, handover] =
+            [&self.timeouts, &self.handovers].map(|it| it.first().map(|(at, ..)| *at));
+        let deadlines = [
+            timeout,
+            handover,
+            self.cold_start,
+            self.frameworks.next_deadline(),
+        ];
         deadlines.into_iter().flatten().min()
     }
+}
+
+fn pop_due(all: &mut BTreeSet<(Time, TaskId, Epoch)>, now: Time) -> Option<(TaskId, Epoch)> {
+    all.first().filter(|(at, ..)| *at <= now)?;
+    all.pop_first().map(|(_, task, epoch)| (task, epoch))
 }
 
 #[cfg(test)]

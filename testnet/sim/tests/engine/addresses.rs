@@ -8,7 +8,7 @@ use starling_engine::{Command, CommandError, Step, Target};
 use starling_placement::{Capability, subnet};
 use starling_sim::sim::{Options, World};
 use starling_wire::labels::INGRESS_ADDRESS;
-use starling_wire::{JobSpec, NodeId, Readiness};
+use starling_wire::{JobSpec, NodeId, Outcome, Readiness};
 
 use crate::common::{plain_service, running};
 
@@ -303,6 +303,30 @@ fn the_address_of_a_service_follows_its_ready_tasks_within_the_subnet() {
         world.command(nodes[3], Command::Stop(Target::Job(job)));
         world.run_for(3 * SECOND);
         stays(&mut world, DNS, &[], 5);
+    }
+}
+
+#[test]
+fn an_update_signals_no_task_while_clients_reach_it() {
+    for seed in 0..8 {
+        let (mut world, nodes) = lan(seed, 4);
+        let old = world.submit(nodes[0], dns(2)).unwrap();
+        world.run_for(10 * SECOND);
+        let mut spec = JobSpec {
+            replaces: Some(old),
+            ..dns(2)
+        };
+        spec.env.insert("VERSION".into(), "2".into());
+        let new = world.submit(nodes[0], spec).unwrap();
+        let is_down = |world: &World| {
+            let serves = |node| {
+                let mut tasks = world.machines[&node].tasks.iter();
+                tasks.any(|(_, it)| it.ended.is_none() && it.outcome != Outcome::Stopped)
+            };
+            !world.reached_at(DNS).is_some_and(serves)
+        };
+        assert!(!world.run_until(90 * SECOND, is_down), "seed {seed}");
+        assert_eq!([old, new].map(|it| running(&world, it).len()), [0, 2]);
     }
 }
 
