@@ -33,6 +33,8 @@ pub enum Step {
     Address(AddressInput),
     /// Sets the address ranges of a project, on an admin. It is answered by [`Effect::Reply`].
     SetAddresses(RequestId, String, Vec<IpRange>),
+    /// Stores a job of a backup as succeeded, without running it. It is answered like a submit.
+    RecordSuccess(RequestId, Box<JobSpec>),
 }
 
 #[doc(hidden)]
@@ -52,9 +54,13 @@ impl Engine {
                 fx.after.push(Effect::Reply { request, reply });
                 None
             }
-            Step::Declare(request, _) if host.is_leaving() => {
+            Step::Declare(request, _) | Step::RecordSuccess(request, _) if host.is_leaving() => {
                 Some((request, Err(CommandError::Leaving)))
             }
+            Step::RecordSuccess(request, spec) => owner
+                .record_success(request, *spec, &mut ctx)
+                .err()
+                .map(|it| (request, Err(it))),
             Step::Declare(request, change) => owner
                 .declare(request, change, &mut ctx)
                 .err()

@@ -7,6 +7,7 @@ pub(super) mod prerequisites;
 pub(super) mod rebalance;
 mod replica_limit;
 pub(super) mod reports;
+mod restored;
 mod runs;
 mod schedule;
 mod start;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_engine::{Command, Job, Target};
+use starling_engine::{Command, Job, Step, Target};
 use starling_placement::Resources;
 use starling_sim::sim::World;
 use starling_wire::{JobId, JobSpec, NodeId, Readiness, Restart, Time};
@@ -213,4 +213,34 @@ fn an_earlier_success_does_not_release_a_step_that_is_pinned_to_its_rerun() {
             [has_started; 2]
         );
     }
+}
+
+#[test]
+fn a_restored_success_releases_other_jobs_and_never_runs_whenever_its_node_fails() {
+    let mut released = 0;
+    for seed in 0..24 {
+        let mut world = World::new(seed, starling_sim::sim::Options::new(4));
+        world.run_for(10 * SECOND);
+        let nodes = world.nodes();
+        let migration = Box::new(job("migrate", 1, &["db:healthy"]));
+        let unconditional = Box::new(job("seed", 1, &[]));
+        let request = world.request_step(nodes[0], |it| Step::RecordSuccess(it, migration));
+        world.request_step(nodes[0], |it| Step::RecordSuccess(it, unconditional));
+        world.run_for(Duration::from_micros(1 << seed));
+        let is_acknowledged = matches!(world.replies.get(&request), Some(Ok(_)));
+        world.unplug(nodes[0]);
+        world.run_for(60 * SECOND);
+        world.boot(nodes[0]);
+        world.run_for(60 * SECOND);
+        assert!(world.starts.is_empty(), "seed {seed}");
+        let web = world
+            .submit(nodes[1], job("web", 1, &["migrate:succeeded"]))
+            .unwrap();
+        world.run_for(10 * SECOND);
+        if is_acknowledged {
+            assert!(first_start(&world, web).is_some(), "seed {seed}");
+            released += 1;
+        }
+    }
+    assert!((1..24).contains(&released), "{released}");
 }
