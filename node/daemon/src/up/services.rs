@@ -384,6 +384,7 @@ impl Services {
                 timeouts.notify,
             )),
             tokio::spawn(local.secrets.clone().maintain()),
+            tokio::spawn(local.volumes.clone().delete_incomplete()),
             tokio::spawn(keep(contents.clone())),
             tokio::spawn(keep_declared(contents.clone())),
             tokio::spawn(keep_images(contents.clone())),

@@ -1,6 +1,8 @@
 //! The data of named volumes on this node: a directory for processes, and a volume of the container runtime. Either may
 //! be missing.
 
+mod incomplete;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read};
@@ -31,6 +33,8 @@ pub struct VolumeData {
     executors: Executors,
     /// The outgoing copies, by volume and target node.
     transfers: Arc<Mutex<BTreeMap<(String, NodeId), Progress>>>,
+    /// The container volumes whose filling was interrupted.
+    incomplete: Arc<tokio::sync::Mutex<BTreeSet<String>>>,
 }
 
 /// The progress of an outgoing copy.
@@ -80,6 +84,7 @@ impl Progress {
 impl VolumeData {
     pub fn new(directories: VolumeDirs, executors: Executors) -> Self {
         Self {
+            incomplete: Arc::new(directories.marked().into()),
             directories,
             executors,
             transfers: Arc::default(),
@@ -140,6 +145,7 @@ impl VolumeData {
         if containers.engine().is_none() {
             return Err("no container runtime is available".to_owned());
         }
+        self.delete_if_incomplete(name).await?;
         let Some(directory) = containers
             .volume_mountpoint(name)
             .await
@@ -223,10 +229,8 @@ impl VolumeData {
             .map_err(|error| error.to_string())?
             .is_some()
         {
-            containers
-                .rename_volume(from, to)
-                .await
-                .map_err(|error| error.to_string())?;
+            self.fill(to, from, containers.rename_volume(from, to))
+                .await?;
         }
         let (directories, from, to) = (self.directories.clone(), from.to_owned(), to.to_owned());
         blocking(move || directories.rename(&from, &to)).await
@@ -316,29 +320,34 @@ impl VolumeData {
         let containers = self.executors.containers();
         let mut previous = None;
         match self.find(name, true, None).await? {
-            Some(found) if found.is_empty => containers.delete_volume_soon(name).await,
+            Some(found) if found.is_empty => containers
+                .delete_volume_soon(name)
+                .await
+                .map_err(|error| error.to_string())?,
             Some(_) => {
-                containers
-                    .rename_volume(name, previous.insert(self.free_name(aside).await?))
-                    .await
+                let aside = previous.insert(self.free_name(aside).await?);
+                self.fill(aside, name, containers.rename_volume(name, aside))
+                    .await?;
             }
-            None => Ok(()),
+            None => {}
         }
-        .map_err(|error| error.to_string())?;
-        let Err(error) = containers.unpack_volume(name, archive).await else {
+        let Err(error) = self
+            .fill(name, "", containers.unpack_volume(name, archive))
+            .await
+        else {
             return Ok(());
         };
-        // No task may start with a part of the archive.
+        let Some(previous) = previous else {
+            return Err(error);
+        };
         let undo = async {
-            containers.delete_volume_soon(name).await?;
-            match &previous {
-                Some(previous) => containers.rename_volume(previous, name).await,
-                None => Ok(()),
-            }
+            self.delete_if_incomplete(name).await?;
+            self.fill(name, &previous, containers.rename_volume(&previous, name))
+                .await
         };
         Err(match undo.await {
-            Ok(()) => error.to_string(),
-            Err(second) => format!("{error}; the volume may be incomplete: {second}"),
+            Ok(()) => error,
+            Err(_) => format!("{error}; its previous data is the leftover {previous}"),
         })
     }
 

@@ -205,7 +205,7 @@ impl VolumeDirs {
         fs::remove_file(mark)
     }
 
-    fn make_root(&self) -> io::Result<()> {
+    pub(crate) fn make_root(&self) -> io::Result<()> {
         DirBuilder::new().recursive(true).create(&self.0)?;
         fs::set_permissions(&self.0, Permissions::from_mode(PASSABLE))
     }

@@ -44,17 +44,22 @@ struct VolumeHelper {
     guard: Option<OwnedMutexGuard<()>>,
 }
 
+fn helper_name(node: &str, is_second: bool) -> String {
+    format!(
+        "starling-volume-{node:.12}{}",
+        if is_second { "-target" } else { "" }
+    )
+}
+
 impl VolumeHelper {
     async fn open(
         client: Arc<RuntimeClient>,
         (volume, node): (&str, &str),
         guard: Option<OwnedMutexGuard<()>>,
     ) -> Result<Self, Error> {
-        let short: String = node.chars().take(12).collect();
-        // A second helper runs under the lock of the first.
-        let suffix = if guard.is_some() { "" } else { "-target" };
         let helper = Self {
-            container: format!("starling-volume-{short}{suffix}"),
+            // A second helper runs under the lock of the first.
+            container: helper_name(node, guard.is_none()),
             client,
             guard,
         };
@@ -161,6 +166,18 @@ impl Containers {
         let guard = Arc::clone(&self.shared.volumes).lock_owned().await;
         let helper = VolumeHelper::open(client, (volume, &self.shared.node), Some(guard)).await;
         helper.map_err(request_failed)
+    }
+
+    /// Removes the helper containers that a killed daemon has left. They keep their volumes in use.
+    #[doc(hidden)]
+    pub async fn remove_volume_helpers(&self) -> Result<(), RuntimeError> {
+        let client = self.volume_client()?;
+        let client = client.ok_or_else(|| self.shared.unavailable())?;
+        let _guard = self.shared.volumes.lock().await;
+        for is_second in [false, true] {
+            remove(&client, &helper_name(&self.shared.node, is_second)).await;
+        }
+        Ok(())
     }
 
     /// The mount point of a volume, which may not be readable. Returns `None` if the volume does not exist. Fails if
