@@ -13,7 +13,7 @@ use starling_api::{
     SelectBackup, SetBackup, Streamed,
 };
 
-use crate::connect::Connect;
+use crate::connect::Common;
 use crate::error::CliError;
 use crate::output::{self, Page, Style, Tone, plain};
 use crate::signals::INTERRUPTED;
@@ -31,15 +31,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 pub struct BackupArgs {
     #[command(subcommand)]
     command: BackupCommand,
-}
-
-#[derive(Args, Debug)]
-struct Common {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-    #[command(flatten)]
-    connect: Connect,
 }
 
 #[derive(Args, Debug)]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use starling_api::{AddCertificate, CertificateView, Client, NodeRef, RemoveCertificate};
 
-use crate::connect::Connect;
+use crate::connect::Common;
 use crate::error::CliError;
 use crate::output::{self, Style, Tone};
 use crate::table::Rows;
@@ -22,15 +22,6 @@ const ORDER_TIMEOUT: Duration = Duration::from_mins(35);
 pub struct CertificateArgs {
     #[command(subcommand)]
     command: CertificateCommand,
-}
-
-#[derive(Args, Debug)]
-struct Common {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-    #[command(flatten)]
-    connect: Connect,
 }
 
 #[derive(Subcommand, Debug)]

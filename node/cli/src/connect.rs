@@ -28,6 +28,16 @@ pub struct Connect {
     pub(crate) context: Option<String>,
 }
 
+// The flags of a command that prints a result. A doc comment would replace the help of the command.
+#[derive(Args, Debug)]
+pub(crate) struct Common {
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) connect: Connect,
+}
+
 impl Connect {
     /// Returns a client for the selected daemon. Flags override environment variables, which override the current
     /// context. At the same level, a context overrides an address, which overrides a directory.
