@@ -15,14 +15,16 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use starling_api::{
-    ApiError, BackupKey, BackupProgress, BackupStatus, BackupView, InitBackup, ItemStream,
+    ApiError, BackupKey, BackupProgress, BackupStatus, BackupView, InitBackup, ItemStream, Problem,
     RestoreBackup, SelectBackup, SetBackup, codes,
 };
 use starling_backup::journal::{self, Journal};
 use starling_backup::key::{self, Access};
 use starling_backup::restic::{self, Repository};
 use starling_backup::retention::Commit;
-use starling_backup::schedule::{Attempt, Outcome, Plan, Policy, Record, Report, Settings, State};
+use starling_backup::schedule::{
+    Attempt, Outcome, Plan, Policy, Record, Report, Settings, State, lost_settings,
+};
 use starling_engine::Engine;
 use starling_http::backend::backups::Backups;
 use starling_http::backend::projects::Response;
@@ -131,6 +133,7 @@ impl NodeService {
             record: self.backups.journal().record,
             running,
             has_restic: restic::is_installed(),
+            has_ended: self.secrets.has_removed_backup_settings(),
         }
     }
 
@@ -166,8 +169,8 @@ impl Cluster {
         name.map_or_else(|_| node.short(), |it| it.label().to_owned())
     }
 
-    /// The state of backups, unless they are not set up.
-    pub(crate) async fn backup_state(&self) -> Result<Option<State>, ApiError> {
+    /// The knowledge of the reachable admins.
+    async fn backup_reports(&self) -> Result<Vec<(NodeId, Report)>, ApiError> {
         let admins = self
             .local
             .read(peers)
@@ -186,15 +189,47 @@ impl Cluster {
             Vec::from_iter(join_all(asked).await.into_iter().flatten()),
             self.net.node(),
         );
-        let own = self.local.backup_report().await;
-        let is_holder = own.plan.is_some();
-        reports.extend(self.is_admin(&me).then_some((me, own)));
-        let state = State::of(&reports, self.local.date_ms());
-        *lock(&self.local.backups.0.state) = state.clone().filter(|_| is_holder);
-        if let Some(state) = state.as_ref().filter(|_| is_holder) {
-            self.local.learn_record(state.record.clone()).await;
+        if self.is_admin(&me) {
+            reports.push((me, self.local.backup_report().await));
         }
-        Ok(state)
+        Ok(reports)
+    }
+
+    /// Merges reports, and stores the result on the admins that need it.
+    async fn settle(&self, reports: &[(NodeId, Report)]) -> Option<State> {
+        let (state, me) = (State::of(reports, self.local.date_ms()), self.net.node());
+        let is_holder = reports.iter().any(|it| it.0 == me && it.1.plan.is_some());
+        *lock(&self.local.backups.0.state) = state.clone().filter(|_| is_holder);
+        let target = match &state {
+            Some(state) if is_holder => {
+                self.local.learn_record(state.record.clone()).await;
+                state.plan.target.clone()
+            }
+            _ => return state,
+        };
+        let (call, unaware) = (
+            calls::Expect(target.clone()),
+            reports
+                .iter()
+                .filter(|it| it.1.plan.is_none() && it.1.record.target != target),
+        );
+        // The next poll repeats a failed call.
+        join_all(unaware.map(|it| starling_peer::ask(&self.net, it.0, &call))).await;
+        state
+    }
+
+    /// The state of backups, unless they are not set up.
+    async fn backup_state(&self) -> Result<Option<State>, ApiError> {
+        Ok(self.settle(&self.backup_reports().await?).await)
+    }
+
+    /// The outer option is empty unless backups are set up.
+    pub(crate) async fn backup_problem(&self) -> Result<Option<Option<Problem>>, ApiError> {
+        let reports = self.backup_reports().await?;
+        Ok(match self.settle(&reports).await {
+            Some(state) => Some(state.problem(self.local.date_ms())),
+            None => lost_settings(&reports).map(Some),
+        })
     }
 
     async fn stored_settings(&self) -> Result<Option<Settings>, ApiError> {

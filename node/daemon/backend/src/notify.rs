@@ -90,8 +90,7 @@ async fn notify(cluster: &Cluster, outboxes: &[mpsc::Sender<Notification>], dela
     let mut events = follow(cluster).await;
     loop {
         tokio::select! {
-            _ = backups.tick() => if let Ok(Some(state)) = cluster.backup_state().await {
-                let problem = state.problem(cluster.local.date_ms());
+            _ = backups.tick() => if let Ok(Some(problem)) = cluster.backup_problem().await {
                 problems.observe_backups(problem.map(|it| it.text), Instant::now());
             },
             event = events.next() => match event {

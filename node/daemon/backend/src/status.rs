@@ -123,7 +123,7 @@ impl Problems for Cluster {
                 self.volume_status(),
                 self.trust(),
                 self.local.secrets.status(),
-                self.backup_state(),
+                self.backup_problem(),
                 self.all_findings(declared)
             )?;
             let mut warnings = trust.problems();
@@ -131,7 +131,7 @@ impl Problems for Cluster {
                 warnings.retain(|text| own.problems.iter().all(|it| it.2 != *text));
             }
             let mut found = problems(&parts, &nodes.items, &jobs);
-            found.extend(backups.and_then(|it| it.problem(self.local.date_ms())));
+            found.extend(backups.flatten());
             found.extend(crate::secrets::problems(
                 secrets,
                 &parts,

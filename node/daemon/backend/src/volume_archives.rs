@@ -7,7 +7,8 @@ use starling_api::{
 use starling_engine::Engine;
 use starling_peer::call;
 use starling_peer::content::ArchiveRequest;
-use starling_volumes::until_silent;
+use starling_peer::until_silent;
+use starling_volumes::PEER_TIMEOUT;
 use starling_wire::volumes::is_name;
 use starling_wire::{Digest, NodeId};
 
@@ -107,7 +108,7 @@ impl Cluster {
         }
         let request = call::Archive(request);
         let progress = starling_peer::subscribe(&self.net, node, &request).await?;
-        Ok(until_silent(progress))
+        Ok(until_silent(progress, PEER_TIMEOUT, "the volume's home"))
     }
 }
 

@@ -35,6 +35,8 @@ pub enum BackupError {
     Locked,
     #[error("restic failed: {0}")]
     Restic(String),
+    #[error("restic was killed")]
+    Killed,
     #[error("restic made no progress for too long")]
     Stalled,
     #[error("the repository is damaged: {0}")]

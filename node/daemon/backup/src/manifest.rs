@@ -103,6 +103,8 @@ pub struct Manifest {
     /// the chunks.
     pub contents: BTreeMap<String, Archive>,
     pub jobs: Vec<Job>,
+    /// The jobs of the same projects that run once, and whose last run had succeeded. Oldest first.
+    pub succeeded: Vec<Encoded<JobSpec>>,
     /// The hash of the last source of each project.
     pub sources: BTreeMap<String, String>,
     pub projects: Vec<ProjectView>,

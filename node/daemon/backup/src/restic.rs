@@ -1,15 +1,14 @@
 //! The calls of the program restic.
 
-use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Deserialize;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::process::{Child, ChildStdin, Command};
+use starling_local::programs::{Group, tail};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::{ChildStdin, Command};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -26,8 +25,6 @@ const STALL_TIMEOUT: Duration = Duration::from_mins(30);
 const LONG_TIMEOUT: Duration = Duration::from_hours(7 * 24);
 /// Maximum size of a manifest or a list of snapshots, in bytes.
 const MAX_OUTPUT: usize = 256 << 20;
-/// Number of bytes of the last messages that are kept.
-const MAX_MESSAGES: usize = 16 << 10;
 /// Maximum length of restic's message in an error, in characters.
 const MAX_MESSAGE: usize = 400;
 /// Maximum size of one read, in bytes.
@@ -50,32 +47,9 @@ pub struct Repository {
 
 /// A running restic. Dropping it kills restic and its ssh.
 struct Process {
-    child: Child,
+    group: Group,
     messages: JoinHandle<String>,
     credentials: Vec<String>,
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        if let Some(pid) = self
-            .child
-            .id()
-            .and_then(|id| Pid::from_raw(id.cast_signed()))
-        {
-            let _ = kill_process_group(pid, Signal::KILL);
-        }
-    }
-}
-
-async fn tail(pipe: Option<impl AsyncRead + Unpin>) -> String {
-    let (Some(mut pipe), mut kept, mut buffer) = (pipe, VecDeque::new(), [0; 1_024]) else {
-        return String::new();
-    };
-    while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
-        kept.extend(&buffer[..count]);
-        kept.drain(..kept.len().saturating_sub(MAX_MESSAGES));
-    }
-    String::from_utf8_lossy(kept.make_contiguous()).into_owned()
 }
 
 /// The error that restic's messages describe.
@@ -96,11 +70,17 @@ fn failure(messages: &str, credentials: &[String]) -> BackupError {
         text = text.replace(value, "[hidden]");
     }
     let text = String::from_iter(text.chars().take(MAX_MESSAGE));
-    BackupError::Restic(starling_api::text::plain(if text.is_empty() {
-        "it was killed"
-    } else {
-        &text
-    }))
+    match text.is_empty() {
+        true => BackupError::Killed,
+        false => BackupError::Restic(starling_api::text::plain(&text)),
+    }
+}
+
+/// restic has no exit code for a lock that it cannot write or refresh.
+fn is_about_lock(cause: &str) -> bool {
+    cause
+        .split(|it: char| !it.is_ascii_alphabetic())
+        .any(|it| it == "lock")
 }
 
 impl Process {
@@ -108,12 +88,12 @@ impl Process {
     async fn next(&mut self, limit: Duration) -> Result<Option<Vec<u8>>, BackupError> {
         let next = async {
             let mut piece = Vec::with_capacity(PIECE);
-            if let Some(output) = &mut self.child.stdout
+            if let Some(output) = &mut self.group.0.stdout
                 && output.read_buf(&mut piece).await? > 0
             {
                 return Ok(Some(piece));
             }
-            match self.child.wait().await?.success() {
+            match self.group.0.wait().await?.success() {
                 true => Ok(None),
                 false => Err(failure(
                     &(&mut self.messages).await.unwrap_or_default(),
@@ -247,7 +227,7 @@ impl Repository {
         })?;
         Ok(Process {
             messages: tokio::spawn(tail(child.stderr.take())),
-            child,
+            group: Group(child),
             credentials: self.access.variables.values().cloned().collect(),
         })
     }
@@ -286,7 +266,9 @@ impl Repository {
             .map_err(|_| BackupError::Stalled)?
             .unwrap_or_default();
         // restic skips a snapshot that it cannot read, and succeeds. It may be a manifest.
-        if matches!(output, Err(BackupError::Restic(_))) || messages.contains("load snapshot") {
+        if matches!(output, Err(BackupError::Restic(_) | BackupError::Killed))
+            || messages.contains("load snapshot")
+        {
             return Err(failure(&messages, &credentials));
         }
         let listed: Option<Vec<Listed>> =
@@ -332,7 +314,8 @@ impl Repository {
             Stdio::piped(),
         )?;
         let input = process
-            .child
+            .group
+            .0
             .stdin
             .take()
             .ok_or_else(|| io::Error::from(io::ErrorKind::BrokenPipe))?;
@@ -384,9 +367,7 @@ impl Repository {
         match checked {
             // A lost connection also fails the check.
             Err(BackupError::Restic(cause))
-                if cause != "it was killed"
-                    && !cause.contains("lock")
-                    && self.snapshots().await.is_ok() =>
+                if !is_about_lock(&cause) && self.snapshots().await.is_ok() =>
             {
                 Err(BackupError::Damaged(cause))
             }
@@ -420,6 +401,16 @@ impl Repository {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_corrupt_block_is_no_problem_of_a_lock() {
+        assert!(is_about_lock(
+            "unable to create lock in backend: no space left on device"
+        ));
+        assert!(!is_about_lock(
+            "decompressing blob failed: invalid block size"
+        ));
+    }
 
     #[test]
     fn an_error_has_the_cause_without_retries_traces_or_credentials() {

@@ -159,6 +159,18 @@ pub struct Report {
     pub record: Record,
     pub running: Option<BackupProgress>,
     pub has_restic: bool,
+    /// Whether a user has removed the settings.
+    pub has_ended: bool,
+}
+
+/// The problem of a cluster that had backups, if no holder of their settings has reported.
+pub fn lost_settings(reports: &[(NodeId, Report)]) -> Option<Problem> {
+    let text = "backups have stopped: no reachable admin node has their settings; start the missing admins, or run `starling backup init`";
+    let is_lost = reports.iter().any(|it| !it.1.record.target.is_empty())
+        && reports
+            .iter()
+            .all(|it| it.1.plan.is_none() && !it.1.has_ended);
+    is_lost.then(|| Problem::new(HealthLevel::Error, text.to_owned()))
 }
 
 /// The knowledge of the reachable admins.
@@ -303,6 +315,7 @@ mod tests {
             record,
             running: None,
             has_restic: true,
+            has_ended: false,
         };
         (0..3)
             .map(|node| (NodeId([node; 32]), report.clone()))
@@ -344,6 +357,17 @@ mod tests {
         );
         reports[2].1.plan.as_mut().unwrap().fails_over = false;
         assert_eq!(State::of(&reports[1..], 0).unwrap().runner, None);
+    }
+
+    #[test]
+    fn settings_count_as_lost_unless_they_were_removed_or_never_existed() {
+        let mut reports = reports(Outcome::Complete);
+        assert_eq!(lost_settings(&reports), None);
+        reports.iter_mut().for_each(|it| it.1.plan = None);
+        assert!(lost_settings(&reports).is_some());
+        reports[1].1.has_ended = true;
+        assert_eq!(lost_settings(&reports), None);
+        assert_eq!(lost_settings(&[(reports[0].0, Report::default())]), None);
     }
 
     #[test]

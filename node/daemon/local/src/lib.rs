@@ -10,6 +10,7 @@ pub mod history;
 pub mod identity;
 pub mod latency;
 pub mod notes;
+pub mod programs;
 pub mod signals;
 pub mod timeouts;
 pub mod traces;

@@ -33,6 +33,8 @@ pub enum BackupRequest {
     Fill(Filling),
     /// Gives an ingress node the ordered certificate of a host.
     AdoptCertificate(String, Confidential),
+    /// Gives the repository's ID to an admin without the settings, so that it notices their loss.
+    Expect(String),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

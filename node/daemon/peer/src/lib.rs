@@ -402,6 +402,27 @@ fn items<T: DeserializeOwned + Send + 'static>(node: NodeId, stream: CallStream)
     }))
 }
 
+/// Ends a stream with an error if its `source` sends nothing for `limit`.
+pub fn until_silent<T: Send + 'static>(
+    items: ItemStream<T>,
+    limit: Duration,
+    source: &'static str,
+) -> ItemStream<T> {
+    Box::pin(stream::unfold(Some(items), move |items| async move {
+        let mut items = items?;
+        match timeout(limit, futures::StreamExt::next(&mut items)).await {
+            Ok(item) => Some((item?, Some(items))),
+            Err(_) => Some((
+                Err(ApiError::new(
+                    codes::UNAVAILABLE,
+                    format!("{source} stopped responding"),
+                )),
+                None,
+            )),
+        }
+    }))
+}
+
 #[cfg(test)]
 mod tests {
     use data_encoding::HEXLOWER;

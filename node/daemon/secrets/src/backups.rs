@@ -61,6 +61,12 @@ impl Secrets {
             .ok()
     }
 
+    /// Whether this node knows that a user has removed the settings.
+    pub fn has_removed_backup_settings(&self) -> bool {
+        let entries = self.0.catalog.entries(is_settings);
+        !entries.is_empty() && entries.iter().all(|it| it.is_removed)
+    }
+
     pub async fn store_backup_settings(&self, settings: Vec<u8>) -> Result<(), ApiError> {
         let mut request = SetSecret::default();
         request.name = SETTINGS.to_owned();

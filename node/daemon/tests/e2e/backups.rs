@@ -64,7 +64,7 @@ fn notes(world: &World, at: usize, volume: &str) -> Vec<u8> {
     .unwrap()
 }
 
-fn noise(len: u64) -> Vec<u8> {
+pub(crate) fn noise(len: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     std::io::copy(
         &mut std::io::Read::take(fs::File::open("/dev/urandom").unwrap(), len),
@@ -253,6 +253,129 @@ command = ["true"]
             .contains("backup resume")
     );
     new.end().await;
+}
+
+#[tokio::test]
+async fn a_migration_is_not_repeated_and_one_node_takes_the_volume_of_a_job_on_each_node() {
+    if !has_programs(&["restic"]) {
+        return;
+    }
+    let (dir, mut old) = (temp_dir(), World::of(1).await);
+    crate::membership::add(&mut old, 0, &["--role=worker"], 2).await;
+    let file = dir.path().join("shop.toml");
+    let apply = async |world: &World, version: u32| {
+        let jobs = format!(
+            r#"[[job]]
+project = "shop"
+name = "migrate"
+volumes = ["db"]
+command = ["sh", "-c", "echo {version} >>$STARLING_VOLUME_DB/notes.txt"]
+[[job]]
+project = "shop"
+name = "app"
+restart = "always"
+volumes = ["db"]
+after = ["migrate:succeeded"]
+command = ["sleep", "1000"]
+[[job]]
+project = "shop"
+name = "agent"
+restart = "always"
+on = "each-node"
+volumes = ["own"]
+command = ["sh", "-c", "echo run >>$STARLING_VOLUME_OWN/notes.txt; exec sleep 1000"]
+"#
+        );
+        fs::write(&file, jobs).unwrap();
+        world.cli(0, &["apply", "-f", text(&file)]).await.ok();
+        world
+            .job_when(0, "shop/migrate", |it| it.summary.succeeded == 1)
+            .await;
+        world
+            .job_when(0, "shop/app", |it| it.summary.running == 1)
+            .await;
+    };
+    let agent_wrote = async |world: &World, at: usize, expected: &'static str| {
+        let path = world.member(at).dir.join("volumes/own/notes.txt");
+        until_true(expected, SOON, move || {
+            fs::read_to_string(&path).is_ok_and(|it| it == expected)
+        })
+        .await;
+    };
+    apply(&old, 1).await;
+    agent_wrote(&old, 0, "run\n").await;
+    agent_wrote(&old, 1, "run\n").await;
+    let key = init(&old, dir.path(), &[text(&dir.path().join("repository"))]).await;
+    let stored = old.cli(0, &["backup", "now", "--json"]).await.json();
+    assert_eq!(
+        stored["backups"][0]["volumes"].as_array().unwrap().len(),
+        3,
+        "{stored}"
+    );
+    old.fleet.kill_all(false);
+    drop(old);
+
+    let new = World::of(1).await;
+    new.cli(0, &["restore", &key]).await.ok();
+    agent_wrote(&new, 0, "run\nrun\n").await;
+    let plan = new.cli(0, &["plan", "-f", text(&file)]).await.ok();
+    assert!(plan.contains("nothing to do"), "{plan}");
+    apply(&new, 1).await;
+    assert_eq!(notes(&new, 0, "db"), b"1\n");
+
+    // The data returns to the time before the second migration, so that one is due again.
+    apply(&new, 2).await;
+    assert_eq!(notes(&new, 0, "db"), b"1\n2\n");
+    new.cli(0, &["restore", &key, "--force"]).await.ok();
+    assert_eq!(notes(&new, 0, "db"), b"1\n");
+    apply(&new, 2).await;
+    assert_eq!(notes(&new, 0, "db"), b"1\n2\n");
+    new.end().await;
+}
+
+#[tokio::test]
+async fn the_loss_of_the_settings_is_reported_but_their_removal_is_not() {
+    if !has_programs(&["restic"]) {
+        return;
+    }
+    let (dir, mut world) = (temp_dir(), World::with_timeouts(4, &[], "notify=1s").await);
+    init(&world, dir.path(), &[text(&dir.path().join("first"))]).await;
+    let other = until("only three admins hold the settings", SOON, async || {
+        let secrets = world.cli(0, &["secret", "ls", "--json"]).await.json();
+        let holders = secrets["items"][0]["holders"].to_string();
+        (0..4)
+            .find(|at| !holders.contains(&world.member(*at).name))
+            .ok_or(holders)
+    })
+    .await;
+    let journal = world.member(other).dir.join("backup/journal.json");
+    until_true("the other admin expects backups", SOON, || journal.exists()).await;
+    let holders = Vec::from_iter((0..4).filter(|at| *at != other));
+    holders
+        .iter()
+        .for_each(|at| world.member(*at).signal(Signal::STOP));
+    holders.iter().for_each(|at| world.fleet.kill(*at, false));
+    assert!(has_problem(&world, other, "backups have stopped").await);
+
+    let second = text(&dir.path().join("second")).to_owned();
+    world
+        .cli(other, &["backup", "init", YEARLY, &second])
+        .await
+        .ok();
+    assert!(!has_problem(&world, other, "backups have").await);
+    world
+        .cli(other, &["secret", "rm", "backup:settings"])
+        .await
+        .ok();
+    assert!(!has_problem(&world, other, "backups have").await);
+    assert!(
+        world
+            .cli(other, &["backup", "now"])
+            .await
+            .fails(1)
+            .contains("backup init")
+    );
+    world.end().await;
 }
 
 #[tokio::test]

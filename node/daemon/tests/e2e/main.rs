@@ -7,6 +7,7 @@ mod addresses;
 mod admission;
 mod api;
 mod backups;
+mod backups_measured;
 mod bad_input;
 mod boards;
 mod browser;

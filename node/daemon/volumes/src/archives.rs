@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
+use futures::StreamExt;
 use starling_api::{ApiError, ArchiveProgress, ItemStream, VolumeArchive, VolumeKind, codes};
 use starling_content::{CHUNK, ContentError, Hold, Holes, Kind, digest, normalize};
 use starling_engine::{Command, Engine};
@@ -32,7 +32,7 @@ use streams::{Counted, PieceWriter};
 /// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum time without a report from another node.
-const PEER_TIMEOUT: Duration = Duration::from_secs(30);
+pub const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time for which an exported archive waits for its download.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_hours(24);
 /// Duration of the reservation that keeps tasks off a volume.
@@ -43,20 +43,6 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The size of the archive of an empty volume: one header and the end marker.
 const EMPTY_ARCHIVE: u64 = 1536;
-
-/// Ends a stream from another node with an error if that node stops reporting.
-pub fn until_silent(progress: ItemStream<ArchiveProgress>) -> ItemStream<ArchiveProgress> {
-    Box::pin(stream::unfold(Some(progress), async |progress| {
-        let mut progress = progress?;
-        match timeout(PEER_TIMEOUT, progress.next()).await {
-            Ok(item) => Some((item?, Some(progress))),
-            Err(_) => Some((
-                Err(unavailable("the volume's home stopped responding")),
-                None,
-            )),
-        }
-    }))
-}
 
 /// Reports progress to the client.
 struct Reporter(mpsc::Sender<Result<ArchiveProgress, ApiError>>);

@@ -16,7 +16,7 @@ use starling_exec::Executors;
 use starling_local::handle::Handle;
 use starling_transfer::Contents;
 
-pub use archives::{PieceReader, until_silent};
+pub use archives::{PEER_TIMEOUT, PieceReader};
 
 /// Packs, sends and unpacks this node's volumes. Clones share their state.
 #[derive(Clone)]

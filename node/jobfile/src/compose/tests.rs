@@ -577,6 +577,21 @@ fn services_are_published_by_extension_or_traefik_labels() {
 }
 
 #[test]
+fn a_volume_can_be_left_out_of_backups() {
+    let text = "name: p\nservices:\n  a:\n    image: x\n    volumes: ['v:/v']\nvolumes:\n  v:\n    x-starling: {backup: false}\n";
+    let volumes = |text: &str| {
+        parse(&[("f", text)], Asked::default()).map(|it| it.jobs[0].job.volumes.join(" "))
+    };
+    assert!(volumes(text).unwrap().ends_with(":/v:backup=false"));
+    assert!(
+        volumes(&text.replace("false", "true"))
+            .unwrap()
+            .ends_with(":/v")
+    );
+    assert!(volumes(&text.replace("false", "never")).is_err());
+}
+
+#[test]
 fn a_floating_address_needs_a_service_with_a_port_on_all_addresses() {
     let text = "name: home\nservices:\n  dns:\n    image: x\n    restart: always\n    ports: ['53:53/udp']\n    x-address: 10.0.0.9\n";
     let read = |text: &str| parse(&[("f", text)], Asked::default());
@@ -585,6 +600,7 @@ fn a_floating_address_needs_a_service_with_a_port_on_all_addresses() {
         ("10.0.0.9", "10.0.0.9/24", "without a prefix"),
         ("always", "'no'", "only a service"),
         ("'53:53/udp'", "", "no port"),
+        ("10.0.0.9", "fd00::9", "IPv6"),
         ("'53:", "'10.0.0.9:53:", "cannot be bound"),
     ] {
         let error = read(&text.replace(from, to)).unwrap_err().to_string();

@@ -4,15 +4,15 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use futures::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _, stream};
+use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use starling_api::{ApiError, BackupProgress, BackupResult, ItemStream, codes};
 use starling_backup::key::Access;
 use starling_backup::restic::Download;
-use starling_backup::schedule::Report;
+use starling_backup::schedule::{Record, Report};
 use starling_net::CallReply;
 use starling_peer::backup::{BackupRequest, Confidential, Filling, Operation, Piece};
 use starling_peer::reply::{respond, respond_with_stream};
-use starling_peer::{ask, subscribe};
+use starling_peer::{ask, subscribe, until_silent};
 use starling_wire::{NodeId, codec};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -38,20 +38,11 @@ starling_peer::calls! {
     pub(super) Capture { volumes: Vec<String>, copies_all: bool } -> ItemStream<Piece>;
     pub(super) HasData(volume: String) -> bool;
     pub(super) AdoptCertificate(host: String, pem: Confidential) -> ();
+    pub(super) Expect(target: String) -> ();
 }
 
 fn silent() -> ApiError {
     ApiError::new(codes::UNAVAILABLE, "the node stopped responding")
-}
-
-fn until_silent<T: Send + 'static>(items: ItemStream<T>) -> ItemStream<T> {
-    Box::pin(stream::unfold(Some(items), async |items| {
-        let mut items = items?;
-        match timeout(SILENCE_TIMEOUT, items.next()).await {
-            Ok(item) => Some((item?, Some(items))),
-            Err(_) => Some((Err(silent()), None)),
-        }
-    }))
 }
 
 /// Sends an archive to a channel. An error goes there too, so that the reader does not take the archive for complete.
@@ -104,6 +95,15 @@ impl Cluster {
             BackupRequest::AdoptCertificate(host, pem) => {
                 respond::<AdoptCertificate>(reply, &self.certificate_to(me, host, pem).await).await
             }
+            BackupRequest::Expect(target) => {
+                local
+                    .learn_record(Record {
+                        target,
+                        ..Record::default()
+                    })
+                    .await;
+                respond::<Expect>(reply, &Ok(())).await
+            }
             BackupRequest::Fill(filling) => drop(self.answer_fill(filling, reply).await),
         }
     }
@@ -136,7 +136,7 @@ impl Cluster {
         self.require_backups(node).await?;
         subscribe(&self.net, node, &Work(operation))
             .await
-            .map(until_silent)
+            .map(|it| until_silent(it, SILENCE_TIMEOUT, "the node"))
     }
 
     fn operate(&self, operation: Operation) -> ItemStream<BackupProgress> {
@@ -213,7 +213,7 @@ impl Cluster {
             },
         )
         .await
-        .map(until_silent)
+        .map(|it| until_silent(it, SILENCE_TIMEOUT, "the node"))
     }
 
     pub(super) async fn has_data_on(&self, node: NodeId, volume: String) -> Result<bool, ApiError> {

@@ -1,5 +1,6 @@
 //! The state that a backup records, except the data of volumes, images and files.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, stream};
@@ -7,14 +8,15 @@ use serde::{Deserialize, Serialize};
 use starling_api::ApiError;
 use starling_api::text::qualified;
 use starling_backup::manifest::{Encoded, Job, Manifest, Node};
-use starling_engine::Engine;
 use starling_engine::declared::{Progress, name_of};
+use starling_engine::{Engine, JobState};
 use starling_gossip::MemberState;
 use starling_peer::secrets::Recipient;
 use starling_secrets::Sealed;
 use starling_spec::labels::INGRESS_GRANT;
 use starling_views::views::node_ref;
-use starling_wire::{JobId, JobSpec, NodeId, Restart};
+use starling_wire::declared::Name;
+use starling_wire::{JobId, JobSpec, NodeId, Restart, Time};
 
 use super::{calls, peers};
 use crate::{Cluster, NodeService};
@@ -23,6 +25,8 @@ use crate::{Cluster, NodeService};
 const CONCURRENT_CALLS: usize = 8;
 /// Maximum size of a node's configuration in bytes.
 const MAX_CONFIGURATION: usize = 64 << 10;
+/// Maximum number of jobs that run once in the inventory of a node.
+const MAX_LAST_RUNS: usize = 256;
 /// Number of a job's owners.
 const OWNERS: usize = 3;
 
@@ -32,9 +36,19 @@ pub(super) struct NodeInventory {
     configuration: String,
     /// The services and schedules without a declaration that the node owns. They have no spec once they have stopped.
     undeclared: Vec<(JobId, Option<JobSpec>)>,
+    /// The last runs of the jobs that run once.
+    last_runs: Vec<LastRun>,
     certificates: Vec<(String, String)>,
     /// The names of all directories and container volumes.
     pub(super) volumes: BTreeSet<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct LastRun {
+    name: Name,
+    submitted: (Time, JobId),
+    /// Its spec, if it has succeeded.
+    success: Option<JobSpec>,
 }
 
 /// The nodes that have responded.
@@ -47,6 +61,7 @@ fn undeclared(engine: &Engine) -> Vec<(JobId, Option<JobSpec>)> {
             && spec.run_of.is_none()
             && !spec.batch.needs_host()
             && !spec.attached
+            && spec.version().is_none()
     });
     let lasting =
         lasting.filter(|job| engine.declarations().service(&name_of(&job.spec)).is_none());
@@ -55,12 +70,52 @@ fn undeclared(engine: &Engine) -> Vec<(JobId, Option<JobSpec>)> {
         if spec.schedule.is_none() && spec.sizing.count.is_none() && !spec.sharing.each_node {
             spec.count = job.awake_count().max(1);
         }
-        let runs = job.state == starling_engine::JobState::Active
+        let runs = job.state == JobState::Active
             && !job.is_scaled_to_zero()
             && !engine.is_replaced(job.id);
         (job.id, runs.then_some(spec))
     });
     jobs.collect()
+}
+
+/// Only projects with a service or schedule count, because the others have no state that a second run could damage.
+fn last_runs(engine: &Engine) -> Vec<LastRun> {
+    let table = engine.declarations();
+    let projects = BTreeSet::from_iter(table.services(None).map(|it| &it.name.0));
+    let mut jobs = Vec::from_iter(engine.jobs().filter(|job| {
+        let spec = &job.spec;
+        spec.restart != Restart::Always
+            && spec.schedule.is_none()
+            && spec.run_of.is_none()
+            && !spec.batch.needs_host()
+            && !spec.name.is_empty()
+            && projects.contains(&spec.project)
+    }));
+    jobs.sort_by_key(|it| Reverse((it.submitted, it.id)));
+    let mut names = BTreeSet::new();
+    let last = jobs
+        .into_iter()
+        .filter(|it| names.insert(name_of(&it.spec)))
+        .take(MAX_LAST_RUNS);
+    let runs = last.map(|job| LastRun {
+        name: name_of(&job.spec),
+        submitted: (job.submitted, job.id),
+        success: (job.state == JobState::Finished && job.counts.succeeded == job.wanted())
+            .then(|| job.spec.definition()),
+    });
+    runs.collect()
+}
+
+/// The jobs whose last run on any of these nodes has succeeded, oldest first.
+fn succeeded<'a>(nodes: impl Iterator<Item = &'a NodeInventory>) -> Vec<Encoded<JobSpec>> {
+    let mut runs = Vec::from_iter(nodes.flat_map(|it| &it.last_runs));
+    runs.sort_by_key(|it| Reverse((it.submitted, it.success.is_some())));
+    let mut names = BTreeSet::new();
+    runs.retain(|it| names.insert(&it.name));
+    runs.iter()
+        .rev()
+        .filter_map(|it| it.success.clone().map(Encoded))
+        .collect()
 }
 
 /// Adds the declarations and users, which every admin has.
@@ -170,6 +225,7 @@ impl NodeService {
         Ok(NodeInventory {
             configuration: self.backups.0.configuration.clone(),
             undeclared: self.read(undeclared).await?,
+            last_runs: self.read(last_runs).await?,
             certificates: self.ingress.certificates_for_backup(),
             volumes: self.volumes.names().await.map_err(ApiError::internal)?,
         })
@@ -221,6 +277,14 @@ impl Cluster {
             );
         }
         self.add_undeclared(&mut manifest, previous, &nodes, silent_admins >= OWNERS);
+        manifest.succeeded =
+            succeeded(nodes.iter().filter(|it| self.is_admin(it.0)).map(|it| it.1));
+        manifest.succeeded.retain(|it| {
+            manifest
+                .jobs
+                .iter()
+                .any(|job| job.spec.0.project == it.0.project)
+        });
         manifest.not_covered.extend(BTreeSet::from_iter(
             manifest.jobs.iter().flat_map(not_covered),
         ));
@@ -292,11 +356,16 @@ impl Cluster {
             let known = jobs.entry(*id).or_insert(spec.as_ref());
             *known = known.and(spec.as_ref());
         }
+        // A worker has no table, so it also lists the older jobs that a declaration has adopted.
+        let declared = BTreeSet::from_iter(manifest.jobs.iter().map(|it| name_of(&it.spec.0)));
         let mut lost = BTreeSet::from_iter(
             workers
                 .iter()
                 .flat_map(|it| &it.1.undeclared)
-                .filter(|it| it.1.is_some())
+                .filter(|it| {
+                    it.1.as_ref()
+                        .is_some_and(|spec| !declared.contains(&name_of(spec)))
+                })
                 .map(|it| it.0),
         );
         lost.extend(

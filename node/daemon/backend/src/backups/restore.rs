@@ -11,7 +11,7 @@ use starling_api::{
 };
 use starling_backup::journal;
 use starling_backup::key::{self, Access};
-use starling_backup::manifest::{Image, Job, Manifest};
+use starling_backup::manifest::{Encoded, Image, Job, Manifest};
 use starling_backup::restic::Repository;
 use starling_backup::schedule::Settings;
 use starling_content::{Hold, List, MAX_LIST, Store};
@@ -41,8 +41,14 @@ struct Restore<'a> {
     key: SealingKey,
     /// The parts of the backup that are still to be restored.
     manifest: Manifest,
+    /// The projects of which a volume could not be restored.
+    lost_projects: BTreeSet<String>,
     progress: Progress,
     result: BackupResult,
+}
+
+fn success_label(spec: &JobSpec) -> String {
+    format!("result of job {}/{}", spec.project, spec.name)
 }
 
 pub(super) fn has_settings(project: &ProjectView) -> bool {
@@ -90,6 +96,7 @@ impl Cluster {
             repository,
             key,
             manifest,
+            lost_projects: BTreeSet::new(),
             progress,
             result: BackupResult::default(),
         };
@@ -155,6 +162,7 @@ impl Restore<'_> {
                 .map(|it| format!("image {}", it.name)),
         );
         all.extend(placements.iter().map(Placement::label));
+        all.extend(manifest.succeeded.iter().map(|it| success_label(&it.0)));
         all.extend(manifest.jobs.iter().map(|it| format!("job {}", it.name)));
     }
 
@@ -229,6 +237,7 @@ impl Restore<'_> {
                 self.skip_users_of(&placement.volume.name);
             }
         }
+        self.record_successes().await;
         self.restore_jobs(author).await;
         if self.is_whole() {
             self.restore_settings().await?;
@@ -268,6 +277,10 @@ impl Restore<'_> {
 
     /// No task may start before its volume is restored.
     fn skip_users_of(&mut self, volume: &str) {
+        let specs = self.manifest.jobs.iter().map(|it| &it.spec.0);
+        let users = specs.filter(|it| it.named_volumes().any(|it| it == volume));
+        self.lost_projects
+            .extend(users.map(|it| it.project.clone()));
         self.skip_jobs(&format!("its volume {volume} is not restored"), |it| {
             it.named_volumes().any(|it| it == volume)
         });
@@ -387,6 +400,25 @@ impl Restore<'_> {
             .step(|request| Step::Check(request, checked))
             .await
             .map(drop)
+    }
+
+    /// Keeps the next `apply` from repeating a migration on the restored data.
+    async fn record_successes(&mut self) {
+        for Encoded(spec) in std::mem::take(&mut self.manifest.succeeded) {
+            let (label, handle) = (success_label(&spec), &self.cluster.local.handle);
+            // Without its data, the job must run again.
+            if !self.lost_projects.contains(&spec.project) {
+                let recorded = handle
+                    .step(|request| Step::RecordSuccess(request, Box::new(spec)))
+                    .await;
+                match recorded {
+                    Err(error) if error.code == codes::INVALID => {
+                        self.result.notes.push(format!("{label}: {error}"))
+                    }
+                    recorded => _ = self.note(label, recorded),
+                }
+            }
+        }
     }
 
     async fn restore_jobs(&mut self, author: &str) {

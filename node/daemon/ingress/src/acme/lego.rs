@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use rustix::fs::{Mode, OFlags};
-use rustix::process::{Pid, Signal, geteuid, kill_process_group};
+use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
+use starling_local::programs::{Group, tail};
 use starling_secrets::{DnsOrder, SecretError, Secrets};
-use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 
 use super::{Authority, OrderError};
@@ -23,7 +23,7 @@ use crate::certificate::Certificate;
 const TIMEOUT: Duration = Duration::from_mins(30);
 /// A daemon that is root runs lego with this user and group ID, which distributions leave unused.
 const USER: u32 = 65_533;
-/// Maximum size of a file or an output that is kept, in bytes.
+/// Maximum size of a file that is kept, in bytes.
 const MAX_BYTES: usize = 64 << 10;
 /// Maximum number of directory entries that are searched for lego's files.
 const MAX_ENTRIES: usize = 64;
@@ -69,28 +69,6 @@ enum LegoError {
     Directory(#[from] SecretError),
     #[error(transparent)]
     Binding(#[from] instant_acme::Error),
-}
-
-/// Kills lego and the programs that it has started, unless lego has been reaped.
-struct Group(tokio::process::Child);
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        if let Some(pid) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            let _ = kill_process_group(pid, Signal::KILL);
-        }
-    }
-}
-
-/// The end of an output.
-async fn tail(pipe: Option<impl AsyncRead + Unpin>) -> String {
-    let (Some(mut pipe), mut kept) = (pipe, Vec::new()) else {
-        return String::new();
-    };
-    while pipe.read_buf(&mut kept).await.is_ok_and(|count| count > 0) {
-        kept.drain(..kept.len().saturating_sub(MAX_BYTES));
-    }
-    String::from_utf8_lossy(&kept).into_owned()
 }
 
 /// Returns whether lego has succeeded, and its output.

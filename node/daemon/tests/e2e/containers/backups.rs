@@ -1,6 +1,7 @@
-//! A Compose project with PostgreSQL under load survives the loss of all nodes and their container runtimes.
+//! Backups and restores of containers, also of a Compose project with PostgreSQL under load.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -8,8 +9,8 @@ use starling_testing::{free_port, has_programs};
 use tokio::process::Command;
 
 use super::private_runtime::PrivateRuntime;
-use crate::backups::init;
-use crate::world::{SOON, World, program, temp_dir, until};
+use crate::backups::{init, noise};
+use crate::world::{SOON, World, program, temp_dir, until, until_true};
 
 /// Packs this machine's PostgreSQL.
 const ROOT_FILE_SYSTEM: &str = r#"mkdir -p root/bin root/etc root/data root/tmp; cd root
@@ -187,4 +188,65 @@ async fn a_database_is_restored_from_s3() {
         ],
     )
     .await;
+}
+
+#[tokio::test]
+async fn a_daemon_that_is_killed_during_a_restore_leaves_no_part_of_a_volume() {
+    let Some(runtime) = PrivateRuntime::empty()
+        .await
+        .filter(|_| has_programs(&["restic"]))
+    else {
+        return;
+    };
+    let (dir, data) = (temp_dir(), noise(16 << 20));
+    let root = dir.path().display();
+    // The first read of an archive validates it. The second stalls in the middle, until the daemon is gone.
+    let real = program("sh", &["-c", "command -v restic"]).await.ok();
+    let wrapper = format!(
+        "#!/bin/sh\ncase \"$*\" in *dump*/db.tar*) echo >>{root}/reads;; *) exec {0} \"$@\";; esac\n[ $(wc -l <{root}/reads) = 2 ] || exec {0} \"$@\"\n\
+         {0} \"$@\" | head -c 8M; exec tail --pid=$PPID -f /dev/null",
+        real.trim()
+    );
+    fs::write(dir.path().join("restic"), wrapper).unwrap();
+    fs::set_permissions(dir.path().join("restic"), fs::Permissions::from_mode(0o755)).unwrap();
+    let mut world = World::with(0, &["--docker-host", &runtime.socket()]).await;
+    world.fleet.set_env(
+        "PATH",
+        &format!("{root}:{}", std::env::var("PATH").unwrap()),
+    );
+    world.fleet.add().await.unwrap();
+    fs::write(dir.path().join("table"), &data).unwrap();
+    let archive = format!("{root}/table.tar");
+    program("tar", &["-C", &root.to_string(), "-cf", &archive, "table"])
+        .await
+        .ok();
+    world
+        .cli(0, &["volume", "import", "db", &archive, "--kind=container"])
+        .await
+        .ok();
+    let key = init(&world, dir.path(), &[&format!("{root}/repository")]).await;
+    world.cli(0, &["backup", "now"]).await.ok();
+
+    let (arguments, table) = (
+        ["restore", &key, "--volume=db", "--as=copy"],
+        runtime.path("data/volumes/copy/_data/table"),
+    );
+    let restore = world.spawn(0, &arguments);
+    until_true("a part is unpacked", SOON, || table.exists()).await;
+    world.fleet.kill(0, false);
+    assert_ne!(crate::world::finish(restore).await.code, 0);
+    world.boot(0).await;
+    until_true("the part is deleted", SOON, || !table.exists()).await;
+    world.cli(0, &arguments).await.ok();
+    world.fleet.kill(0, false);
+    world.boot(0).await;
+    world
+        .cli(
+            0,
+            &["volume", "export", "copy", &format!("{root}/copy.tar")],
+        )
+        .await
+        .ok();
+    assert!(fs::read(&table).unwrap() == data);
+    world.end().await;
 }

@@ -18,10 +18,10 @@ use crate::world::{SOON, World, temp_dir, until};
 const SERVERS: usize = 2;
 const KEY: &str = "c3RhcmxpbmcgdGVzdCBrZXkgZm9yIGRucyB1cGRhdGVz";
 const NAME: &str = "*.home.test";
-/// The validity of a certificate.
+/// The validity of a certificate that a test sees renewed.
 const LIFETIME: Duration = Duration::from_secs(60);
 
-async fn start_servers(lan: &TestNetwork, dir: &Path) -> [Child; 2] {
+async fn start_servers(lan: &TestNetwork, dir: &Path, lifetime: Duration) -> [Child; 2] {
     let (host, path) = (lan.host(SERVERS), dir.display());
     let identity = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
     let named = format!(
@@ -31,7 +31,7 @@ async fn start_servers(lan: &TestNetwork, dir: &Path) -> [Child; 2] {
     );
     let pebble = serde_json::json!({"pebble": {
         "listenAddress": "0.0.0.0:14000", "managementListenAddress": "0.0.0.0:15000",
-        "certificate": "ca.crt", "privateKey": "ca.key", "certificateValidityPeriod": LIFETIME.as_secs(),
+        "certificate": "ca.crt", "privateKey": "ca.key", "certificateValidityPeriod": lifetime.as_secs(),
     }});
     for (name, text) in [
         (
@@ -109,19 +109,14 @@ async fn served(lan: &TestNetwork, dir: &Path, at: usize, other_than: &str) -> S
     .await
 }
 
-#[tokio::test]
-async fn a_wildcard_is_issued_shared_and_renewed_by_another_node() {
-    let Some(lan) =
-        wires(3).filter(|_| has_programs(&["lego", "pebble", "named", "dnsmasq", "dig", "curl"]))
-    else {
-        return;
-    };
-    let (temporary, host) = (temp_dir(), lan.host(SERVERS));
-    let dir = temporary.path();
-    let _servers = start_servers(&lan, dir).await;
-    let ca = format!("--acme=https://{host}:14000/dir");
+fn network() -> Option<TestNetwork> {
+    wires(3).filter(|_| has_programs(&["lego", "pebble", "named", "dnsmasq", "dig", "curl"]))
+}
+
+async fn ingress_nodes(lan: &TestNetwork, dir: &Path, count: usize) -> World {
+    let ca = format!("--acme=https://{}:14000/dir", lan.host(SERVERS));
     let mut world = World::on_with(
-        &lan,
+        lan,
         0,
         &["--ingress", &ca, "--acme-contact=admin@home.test"],
     )
@@ -132,37 +127,76 @@ async fn a_wildcard_is_issued_shared_and_renewed_by_another_node() {
     ["no_proxy", "NO_PROXY"]
         .iter()
         .for_each(|name| world.fleet.set_env(name, "*"));
-    for _ in 0..2 {
+    for _ in 0..count {
         world.fleet.add().await.unwrap();
     }
-    world.formed(2).await;
-    let _resolvers = [0, 1].map(|at| start_resolver(&lan, at));
-    let set_key = async |key: &str| {
-        let file = dir.join("provider.env");
-        let text = format!(
-            "RFC2136_NAMESERVER={host}\nRFC2136_TSIG_KEY=k\nRFC2136_TSIG_ALGORITHM=hmac-sha256.\nRFC2136_TSIG_SECRET={key}\n"
-        );
-        fs::write(&file, text).unwrap();
-        world
-            .cli(
-                0,
-                &["secret", "set", "dns", "--file", file.to_str().unwrap()],
-            )
-            .await
-            .ok();
-    };
-    let add = [
+    world.formed(count).await;
+    world
+}
+
+async fn set_key(world: &World, host: &str, key: &str) {
+    let file = world.root().join("provider.env");
+    let text = format!(
+        "RFC2136_NAMESERVER={host}\nRFC2136_TSIG_KEY=k\nRFC2136_TSIG_ALGORITHM=hmac-sha256.\nRFC2136_TSIG_SECRET={key}\n"
+    );
+    fs::write(&file, text).unwrap();
+    world
+        .cli(
+            0,
+            &["secret", "set", "dns", "--file", file.to_str().unwrap()],
+        )
+        .await
+        .ok();
+}
+
+const fn order(host: &str) -> [&str; 7] {
+    [
         "certificate",
         "add",
         NAME,
-        "--dns",
-        "rfc2136",
-        "--secret",
-        "dns",
+        "--dns=rfc2136",
+        "--secret=dns",
         "--resolver",
         host,
-    ];
-    set_key("d3Jvbmcga2V5").await;
+    ]
+}
+
+#[tokio::test]
+async fn a_restored_cluster_serves_its_certificate_without_the_authority() {
+    let Some(lan) = network().filter(|_| has_programs(&["restic"])) else {
+        return;
+    };
+    let (temporary, host) = (temp_dir(), lan.host(SERVERS));
+    let dir = temporary.path();
+    let servers = start_servers(&lan, dir, Duration::from_hours(90 * 24)).await;
+    let (mut old, _resolver) = (ingress_nodes(&lan, dir, 1).await, start_resolver(&lan, 0));
+    set_key(&old, host, KEY).await;
+    old.cli(0, &order(host)).await.ok();
+    old.client(0)
+        .submit(&service("web", 0, &["wiki.home.test"]))
+        .await
+        .unwrap();
+    let first = served(&lan, dir, 0, "").await;
+    let key = crate::backups::init(&old, dir, &[dir.join("repository").to_str().unwrap()]).await;
+    old.cli(0, &["backup", "now"]).await.ok();
+    old.fleet.kill_all(false);
+    drop((old, servers));
+
+    let new = ingress_nodes(&lan, dir, 1).await;
+    new.cli(0, &["restore", &key]).await.ok();
+    assert_eq!(served(&lan, dir, 0, "").await, first);
+    new.end().await;
+}
+
+#[tokio::test]
+async fn a_wildcard_is_issued_shared_and_renewed_by_another_node() {
+    let Some(lan) = network() else { return };
+    let (temporary, host) = (temp_dir(), lan.host(SERVERS));
+    let dir = temporary.path();
+    let _servers = start_servers(&lan, dir, LIFETIME).await;
+    let (mut world, add) = (ingress_nodes(&lan, dir, 2).await, order(host));
+    let _resolvers = [0, 1].map(|at| start_resolver(&lan, at));
+    set_key(&world, host, "d3Jvbmcga2V5").await;
     let error = world.cli(1, &add).await.fails(1);
     assert!(
         error.contains("lego failed") && error.contains("rfc2136"),
@@ -177,7 +211,7 @@ async fn a_wildcard_is_issued_shared_and_renewed_by_another_node() {
     );
 
     // The corrected secret takes effect without another command.
-    set_key(KEY).await;
+    set_key(&world, host, KEY).await;
     let mut web = service("web", 0, &["wiki.home.test"]);
     (web.count, web.constraints) = (2, Vec::new());
     world.client(0).submit(&web).await.unwrap();

@@ -194,6 +194,7 @@ impl Restore<'_> {
                 });
                 all.secrets.0.retain(|it| it.id.project == *project);
                 all.projects.retain(|it| it.name == *project);
+                all.succeeded.retain(|it| it.0.project == *project);
             }
             (None, Some(name), rename) if rename.as_deref().is_none_or(is_name) => {
                 let mut volumes = Vec::from_iter(
@@ -247,35 +248,42 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// A backup has no job that runs once, such as a migration, so a restored service does not wait for one.
+    /// A restored service does not wait for a job that runs once, such as a migration.
     fn check_finished_steps(&mut self) {
-        let steps = |job: &Job| {
+        let succeeded =
+            BTreeSet::from_iter(self.manifest.succeeded.iter().map(|it| name_of(&it.0)));
+        let unrecorded = |job: &Job| {
+            let steps = job
+                .spec
+                .0
+                .after
+                .iter()
+                .filter(|it| it.condition == Condition::Succeeded);
             Vec::from_iter(
-                job.spec
-                    .0
-                    .after
-                    .iter()
-                    .filter(|it| it.condition == Condition::Succeeded)
-                    .map(|it| it.name.clone()),
+                steps
+                    .map(|it| it.name.clone())
+                    .filter(|it| !succeeded.contains(&(job.spec.0.project.clone(), it.clone()))),
             )
         };
         for job in self
             .manifest
             .jobs
-            .extract_if(.., |it| it.is_waiting && !steps(it).is_empty())
+            .extract_if(.., |it| it.is_waiting && !unrecorded(it).is_empty())
         {
             self.result.problems.push(format!(
                 "job {}: it was still waiting for {} to succeed; apply the project's file",
                 job.name,
-                steps(&job).join(", ")
+                unrecorded(&job).join(", ")
             ));
         }
         let all = self.manifest.jobs.iter().flat_map(|job| {
-            steps(job)
+            unrecorded(job)
                 .into_iter()
                 .map(|it| format!("{}/{it}", job.spec.0.project))
         });
-        self.result.notes.extend(BTreeSet::from_iter(all).iter().map(|it| format!("the finished job {it} is not restored, so the next `apply` of its file runs it again")));
+        self.result.notes.extend(BTreeSet::from_iter(all).iter().map(|it| {
+            format!("the backup has no result of {it}, which had expired or failed, so the next `apply` of its file runs it again")
+        }));
     }
 
     /// Gives the former nodes their new names, in volumes and in constraints.
@@ -295,7 +303,9 @@ impl Restore<'_> {
             .manifest
             .jobs
             .iter_mut()
-            .flat_map(|it| &mut it.spec.0.constraints)
+            .map(|it| &mut it.spec)
+            .chain(&mut self.manifest.succeeded)
+            .flat_map(|it| &mut it.0.constraints)
             .filter(|it| it.key == "name");
         for name in constraints
             .flat_map(|it| &mut it.values)
@@ -464,6 +474,13 @@ impl Restore<'_> {
     async fn compare_jobs(&mut self, conflicts: &mut BTreeSet<String>) -> Result<(), ApiError> {
         let running = self.cluster.jobs().await?.items;
         let (jobs, force) = (std::mem::take(&mut self.manifest.jobs), self.request.force);
+        // With --force the data returns to the time of the backup, so later results no longer count.
+        self.manifest.succeeded.retain(|spec| {
+            let mut namesakes = running
+                .iter()
+                .filter(|it| it.project == spec.0.project && it.name == spec.0.name);
+            namesakes.all(|it| force && it.state.is_over())
+        });
         let compare = move |engine: &Engine| {
             let table = engine.declarations();
             let compared = jobs.into_iter().map(|job| {
