@@ -126,6 +126,14 @@ impl Host {
                     held.delivery.invalidate();
                     held.since = ctx.now;
                     held.ran = true;
+                    // The first result of its check may come later, and a task without one counts as healthy.
+                    if self
+                        .jobs
+                        .spec(&task.job)
+                        .is_some_and(|it| it.health.is_some())
+                    {
+                        held.health.get_or_insert(starling_wire::Health::Starting);
+                    }
                     self.monitor.on_start(task, held, ctx.now);
                     self.reporting.queue(held.owner(), task);
                     self.schedule_timeout(task);

@@ -92,6 +92,8 @@ impl Job {
         spec.command = vec!["sim".to_owned(), u32::MAX.to_string()];
         spec.imply_constraints();
         spec.sharing.preemptible = true;
+        // The time to start includes that of the health check.
+        spec.health = None;
         spec.ready = (startup_ms > 0).then(|| {
             Box::new(Readiness {
                 command: vec!["sim".to_owned(), startup_ms.to_string()],

@@ -208,6 +208,7 @@ impl Worker {
         }
         match self.start(launch, &[]).await {
             Ok(watched) => {
+                self.report_pending_check().await;
                 if self.role == Role::Only {
                     self.shared.report_start(self.key).await;
                 }
@@ -461,6 +462,18 @@ impl Worker {
             self.kill_at = Some(Instant::now() + self.grace);
             let signal = exits::stop_signal(client, &self.name).await;
             exits::signal(client, &self.name, &signal).await;
+        }
+    }
+
+    /// A task that has started and reports no health counts as healthy, also if it has exited before its first check.
+    async fn report_pending_check(&self) {
+        let client = self.shared.client.borrow().clone();
+        if let Some(client) = client.filter(|_| self.role.is_main())
+            && exits::state_of(&client, &self.name)
+                .await
+                .is_ok_and(|it| health::is_checked(&it))
+        {
+            self.report_health(Health::Starting).await;
         }
     }
 

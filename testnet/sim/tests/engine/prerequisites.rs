@@ -244,3 +244,26 @@ fn a_restored_success_releases_other_jobs_and_never_runs_whenever_its_node_fails
     }
     assert!((1..24).contains(&released), "{released}");
 }
+
+#[test]
+fn a_task_is_not_healthy_before_the_first_result_of_its_check() {
+    let (mut world, nodes) = with_containers(1, 1);
+    world.run_for(10 * SECOND);
+    let node = nodes[0];
+    let check = starling_wire::HealthCheck {
+        test: vec!["CMD".into(), "false".into()],
+        ..Default::default()
+    };
+    let db = JobSpec {
+        ready: None,
+        health: Some(Box::new(check)),
+        ..service("db", 0, &[])
+    };
+    let db = world.submit(node, db).unwrap();
+    let migration = world
+        .submit(node, job("migrate", 1, &["db:healthy"]))
+        .unwrap();
+    world.run_for(30 * SECOND);
+    assert!(first_start(&world, db).is_some());
+    assert_eq!(first_start(&world, migration), None);
+}

@@ -334,3 +334,39 @@ networks:
     .await;
     runtime.end(world).await;
 }
+
+#[tokio::test]
+async fn a_container_that_exits_before_its_first_check_is_not_healthy() {
+    let Some(runtime) = Runtime::get() else {
+        return;
+    };
+    let world = World::of(1).await;
+    let file = world.root().join("compose.yaml");
+    let text = format!(
+        "name: early
+services:
+  db:
+    image: {0}
+    restart: always
+    command: [sh, -c, 'exit 1']
+    healthcheck: {{test: exit 1, interval: 2s, retries: 30}}
+  migrate:
+    image: {0}
+    command: [sh, -c, 'exit 0']
+    depends_on: {{db: {{condition: service_healthy}}}}
+",
+        runtime.image
+    );
+    std::fs::write(&file, text).unwrap();
+    world
+        .cli(0, &["apply", "--detach", "-f", file.to_str().unwrap()])
+        .await
+        .ok();
+    world
+        .job_when(0, "early/db", |it| it.tasks[0].attempts >= 3)
+        .await;
+    let migration = world.job_when(0, "early/migrate", |_| true).await;
+    assert_eq!(migration.tasks[0].state, TaskState::Pending);
+    world.cli(0, &["down", "early"]).await.ok();
+    world.end().await;
+}
