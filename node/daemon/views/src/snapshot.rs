@@ -184,7 +184,7 @@ fn startup(job: &Job, task: &Task) -> Option<Duration> {
         true => task.started?,
         false => decided,
     };
-    Some(task.ready_since?.since(began)).filter(|time| *time <= MAX_STARTUP)
+    Some(task.ready_since.and(task.first_ready)?.since(began)).filter(|time| *time <= MAX_STARTUP)
 }
 
 /// The unique name of each member, by ID.

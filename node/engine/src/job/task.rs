@@ -122,6 +122,9 @@ pub struct TaskStatus {
     pub ready_since: Option<Time>,
     /// Whether the current instance has been ready at any time.
     pub was_ready: bool,
+    /// When the current instance first became ready, if this owner has followed it from its start.
+    #[doc(hidden)]
+    pub first_ready: Option<Time>,
     /// Number of crashes in a row, without a clean exit, a move or five minutes of running between them.
     pub crash_streak: u32,
     /// When it is stopped because of an update, a move or a scale-down.

@@ -105,7 +105,7 @@ impl<'a> TaskMut<'a> {
     pub(crate) const fn adopt(&mut self, began: Time) {
         self.start(began);
         self.task.status.began = Some(began);
-        self.task.status.confirmed = true;
+        (self.task.status.confirmed, self.task.status.first_ready) = (true, None);
     }
 
     /// The task has lost its placement. Returns the delay before it is placed again: `delay`, or zero if it was withdrawn.
@@ -218,8 +218,12 @@ impl TaskMut<'_> {
 
     /// The current placement has been running since `began`.
     pub(crate) fn confirm(&mut self, report: &Report, is_checked: bool, began: Time, now: Time) {
+        let was_ready = self.was_ready;
         self.note_checks(report, is_checked, began, now);
         let status = &mut self.task.status;
+        if !was_ready {
+            status.first_ready = status.ready_since;
+        }
         (status.confirmed, status.leasing) = (true, false);
         status.began = Some(began);
         status.progress = report.progress;
@@ -436,6 +440,27 @@ mod tests {
     const A: NodeId = NodeId([1; 32]);
     const B: NodeId = NodeId([2; 32]);
     const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn neither_a_failed_check_nor_a_partition_counts_as_time_to_start() {
+        use crate::testing::{at, task};
+        let (mut one, mut counts) = pending();
+        let mut one = TaskMut::new(&mut one, &mut counts);
+        one.place(A, 1, None, None);
+        one.start(at(0));
+        let mut report = Report::ended(task(1, 0), 1, starling_wire::jobs::Phase::Running);
+        for (second, is_ready) in [(1, false), (3, true), (50, false), (60, true)] {
+            report.ready = Some(is_ready);
+            one.confirm(&report, true, at(0), at(second));
+        }
+        assert_eq!(
+            (one.first_ready, one.ready_since),
+            (Some(at(3)), Some(at(60)))
+        );
+        one.adopt(at(0));
+        one.confirm(&report, true, at(0), at(400));
+        assert_eq!(one.first_ready, None);
+    }
 
     fn pending() -> (Task, Counts) {
         (
