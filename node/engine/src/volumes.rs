@@ -272,7 +272,7 @@ impl Volumes {
         );
         let remedy = if self.copies_of(volume).next().is_none() {
             format!(
-                "no copy exists, so put the data back, adopt a leftover that `starling volume ls` lists, or accept the loss with {adopt}"
+                "no copy exists, so put the data back, repeat an interrupted import or restore, adopt a leftover that `starling volume ls` lists, or accept the loss with {adopt}"
             )
         } else if fault == Fault::Replaced {
             format!(

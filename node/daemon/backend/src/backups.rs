@@ -104,7 +104,7 @@ fn not_set_up() -> ApiError {
         codes::NOT_FOUND,
         "no reachable admin node has settings for backups",
     )
-    .with_remedy("run `starling backup init`")
+    .with_remedy("run `starling backup init`, or start the admins that have them")
 }
 
 fn decode(value: &[u8]) -> Result<Settings, ApiError> {

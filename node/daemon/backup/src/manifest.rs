@@ -1,6 +1,6 @@
 //! The manifest, whose snapshot commits a run. Stored data depends on the fields of these types.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::BASE64;
 use serde::de::{DeserializeOwned, Error as _};
@@ -136,6 +136,34 @@ impl Manifest {
 
     pub fn to_bytes(&self) -> Result<Vec<u8>, BackupError> {
         Ok(serde_json::to_vec_pretty(self).map_err(std::io::Error::from)?)
+    }
+
+    /// The specs of the jobs, and of those that had succeeded.
+    pub fn specs(&self) -> impl Iterator<Item = &JobSpec> {
+        self.jobs
+            .iter()
+            .map(|it| &it.spec)
+            .chain(&self.succeeded)
+            .map(|it| &it.0)
+    }
+
+    /// The names under which jobs use an image. `apply` tags a build with its ID, and `plan` looks for the untagged name.
+    pub fn image_names(&self, id: &str) -> BTreeSet<&str> {
+        let containers = self.specs().flat_map(JobSpec::containers);
+        let names = containers
+            .filter(|it| it.resolved.ids.iter().any(|it| it.id == id))
+            .map(|it| it.image.as_str());
+        let is_own =
+            |tag: &str| tag.len() == 12 && id.trim_start_matches("sha256:").starts_with(tag);
+        names
+            .flat_map(|name| {
+                name.rsplit_once(':')
+                    .filter(|it| is_own(it.1))
+                    .map(|it| it.0)
+                    .into_iter()
+                    .chain([name])
+            })
+            .collect()
     }
 
     pub fn archives(&self) -> impl Iterator<Item = &Archive> {

@@ -334,6 +334,55 @@ command = ["sh", "-c", "echo run >>$STARLING_VOLUME_OWN/notes.txt; exec sleep 10
 }
 
 #[tokio::test]
+async fn a_volume_that_no_job_has_used_on_its_worker_is_backed_up() {
+    if !has_programs(&["restic"]) {
+        return;
+    }
+    let (dir, mut world) = (temp_dir(), World::of(1).await);
+    crate::membership::add(&mut world, 0, &["--role=worker"], 2).await;
+    let (root, archive) = (text(dir.path()), dir.path().join("all.tar"));
+    fs::write(dir.path().join("notes.txt"), "idle").unwrap();
+    program("tar", &["-C", root, "-cf", text(&archive), "notes.txt"])
+        .await
+        .ok();
+    world
+        .cli(
+            0,
+            &[
+                "volume",
+                "import",
+                "idle",
+                text(&archive),
+                "--kind=process",
+                "--node=node-1",
+            ],
+        )
+        .await
+        .ok();
+    let key = init(&world, dir.path(), &[text(&dir.path().join("repository"))]).await;
+    world.cli(0, &["backup", "now"]).await.ok();
+    world.fleet.kill(1, false);
+    assert!(
+        world
+            .cli(0, &["backup", "now"])
+            .await
+            .fails(1)
+            .contains("volume idle")
+    );
+    world
+        .node_when(0, "node-1", SOON, |it| {
+            it.state == starling_api::NodeState::Dead
+        })
+        .await;
+    world
+        .cli(0, &["restore", &key, "--volume=idle", "--as=near"])
+        .await
+        .ok();
+    assert_eq!(notes(&world, 0, "near"), b"idle");
+    world.end().await;
+}
+
+#[tokio::test]
 async fn the_loss_of_the_settings_is_reported_but_their_removal_is_not() {
     if !has_programs(&["restic"]) {
         return;

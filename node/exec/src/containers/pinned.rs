@@ -8,10 +8,11 @@ use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use starling_wire::{Container, ImageId, JobId, Pull, StaticHash, TaskId};
 
-use super::client::{RuntimeClient, StartError};
+use super::client::{RuntimeClient, StartError, request_failed};
 use super::image::{ensure, find, full_name, image_runs, pull};
 use super::transfer::{ImageFacts, made_of};
 use super::{Containers, Shared};
+use crate::RuntimeError;
 
 /// The properties of an image that decide which of several images with one name a job runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +76,21 @@ impl Containers {
         let mut from_peers = container.clone();
         from_peers.pull = Pull::Never;
         self.fetch_image(&from_peers, job).await
+    }
+
+    /// Gives an image a further name, unless that is in use.
+    #[doc(hidden)]
+    pub async fn add_image_name(&self, image: &str, name: &str) -> Result<(), RuntimeError> {
+        let (client, name) = (self.shared.client.borrow().clone(), full_name(name));
+        let client = client.ok_or_else(|| self.shared.unavailable())?;
+        if let (None, Some(options)) = (self.inspect_image(&name).await?, tag_options(&name)) {
+            client
+                .docker
+                .tag_image(image, Some(options))
+                .await
+                .map_err(request_failed)?;
+        }
+        Ok(())
     }
 
     /// Gets a container's image as the start of a task would.
@@ -218,16 +234,20 @@ async fn tag(
 ) -> Result<bool, StartError> {
     let current = find(client, name).await?;
     let is_free = current.is_none_or(|image| shared.image_cache.contains(name, &image));
-    let Some((repository, tag)) = name.rsplit_once(':').filter(|_| is_free) else {
+    let Some(options) = tag_options(name).filter(|_| is_free) else {
         return Ok(false);
-    };
-    let options = TagImageOptions {
-        repo: Some(repository.to_owned()),
-        tag: Some(tag.to_owned()),
     };
     let tagged = client.docker.tag_image(id, Some(options)).await;
     tagged.map_err(|error| StartError::of(&format!("tagging image {name}: "), &error))?;
     Ok(true)
+}
+
+fn tag_options(name: &str) -> Option<TagImageOptions> {
+    let (repository, tag) = name.rsplit_once(':')?;
+    Some(TagImageOptions {
+        repo: Some(repository.to_owned()),
+        tag: Some(tag.to_owned()),
+    })
 }
 
 /// An image ID as `docker images` shows it.

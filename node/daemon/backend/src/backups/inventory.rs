@@ -41,6 +41,8 @@ pub(super) struct NodeInventory {
     certificates: Vec<(String, String)>,
     /// The names of all directories and container volumes.
     pub(super) volumes: BTreeSet<String>,
+    /// The volumes whose home it is. Other nodes do not list those of a worker until a job has used them there.
+    pub(super) homes: BTreeSet<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -104,6 +106,13 @@ fn last_runs(engine: &Engine) -> Vec<LastRun> {
             .then(|| job.spec.definition()),
     });
     runs.collect()
+}
+
+fn homes(engine: &Engine) -> BTreeSet<String> {
+    let own = engine
+        .volumes()
+        .filter(|it| it.node == Some(engine.gossip().me()));
+    own.map(|it| it.volume.clone()).collect()
 }
 
 /// The jobs whose last run on any of these nodes has succeeded, oldest first.
@@ -226,6 +235,7 @@ impl NodeService {
             configuration: self.backups.0.configuration.clone(),
             undeclared: self.read(undeclared).await?,
             last_runs: self.read(last_runs).await?,
+            homes: self.read(homes).await?,
             certificates: self.ingress.certificates_for_backup(),
             volumes: self.volumes.names().await.map_err(ApiError::internal)?,
         })

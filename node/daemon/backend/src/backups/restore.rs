@@ -215,11 +215,13 @@ impl Restore<'_> {
                 Err(error) => self.result.problems.push(error.to_string()),
             }
         }
-        for image in std::mem::take(&mut self.manifest.images).into_values() {
-            let loaded = self.load_image(&image).await;
+        for (id, image) in std::mem::take(&mut self.manifest.images) {
+            let loaded = self.load_image(&id, &image).await;
             if !self.note(format!("image {}", image.name), loaded) {
                 self.skip_jobs("its image is missing", |it| {
-                    it.containers().any(|it| it.image == image.name)
+                    it.containers()
+                        .flat_map(|it| &it.resolved.ids)
+                        .any(|it| it.id == id)
                 });
             }
         }
@@ -337,7 +339,7 @@ impl Restore<'_> {
         Ok(())
     }
 
-    async fn load_image(&self, image: &Image) -> Result<(), ApiError> {
+    async fn load_image(&self, id: &str, image: &Image) -> Result<(), ApiError> {
         self.progress.step(
             format!("restoring image {}", image.name),
             image.archive.size,
@@ -355,7 +357,21 @@ impl Restore<'_> {
         loaded.map_err(|error| {
             ApiError::new(codes::FAILED, error.to_string())
                 .with_remedy("run the command on a node with a container runtime")
-        })
+        })?;
+        // A runtime with another kind of image store knows the image by another ID.
+        let has_id = containers
+            .inspect_image(id)
+            .await
+            .is_ok_and(|it| it.is_some());
+        for name in self.manifest.image_names(id) {
+            let named = containers
+                .add_image_name(if has_id { id } else { &image.name }, name)
+                .await;
+            named.map_err(|error| {
+                ApiError::new(codes::FAILED, format!("cannot name it {name}: {error}"))
+            })?;
+        }
+        Ok(())
     }
 
     async fn fill(&self, placement: &Placement) -> Result<(), ApiError> {

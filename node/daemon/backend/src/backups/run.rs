@@ -127,6 +127,7 @@ impl Cluster {
         let Some(view) = committed else {
             return ended.map(|()| result);
         };
+        let cause = cause.map(|it| format!("old backups were not checked or deleted: {it}"));
         result.problems = view.missing.iter().cloned().chain(cause).collect();
         result.backups.push(view);
         Ok(result)
@@ -291,11 +292,7 @@ impl Run<'_> {
     }
 
     async fn save_images(&mut self) -> Result<(), BackupError> {
-        let containers = self
-            .manifest
-            .jobs
-            .iter()
-            .flat_map(|it| it.spec.0.containers());
+        let containers = self.manifest.specs().flat_map(|it| it.containers());
         let local = containers.flat_map(|container| {
             container
                 .resolved
@@ -325,7 +322,22 @@ impl Run<'_> {
             };
             match saved {
                 Ok(archive) => drop(self.manifest.images.insert(id, Image { name, archive })),
-                Err(error) => self.manifest.missing.push(format!("image {name}: {error}")),
+                Err(error)
+                    if self
+                        .manifest
+                        .jobs
+                        .iter()
+                        .flat_map(|it| it.spec.0.containers())
+                        .flat_map(|it| &it.resolved.ids)
+                        .any(|it| it.id == id) =>
+                {
+                    self.manifest.missing.push(format!("image {name}: {error}"));
+                }
+                // A user may delete the image of a job that has finished.
+                Err(_) => self
+                    .manifest
+                    .not_covered
+                    .push(format!("the image {name} of a finished job")),
             }
         }
         Ok(())

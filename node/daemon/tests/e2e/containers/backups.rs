@@ -250,3 +250,63 @@ async fn a_daemon_that_is_killed_during_a_restore_leaves_no_part_of_a_volume() {
     assert!(fs::read(&table).unwrap() == data);
     world.end().await;
 }
+
+#[tokio::test]
+async fn all_names_of_an_image_are_restored_also_that_of_a_finished_job() {
+    let Some(runtime) = PrivateRuntime::with(&[])
+        .await
+        .filter(|_| has_programs(&["restic"]))
+    else {
+        return;
+    };
+    let (dir, image) = (temp_dir(), PrivateRuntime::job("").image.unwrap());
+    let id = |runtime: &PrivateRuntime, name: &str| {
+        runtime
+            .docker(&["image", "inspect", "--format={{.Id}}", name])
+            .unwrap()
+            .trim()
+            .to_owned()
+    };
+    let own = id(&runtime, &image);
+    let built = format!("app:{:.12}", own.trim_start_matches("sha256:"));
+    let mut jobs = String::new();
+    for (name, tag, rest) in [
+        ("migrate", "migrate:1", ""),
+        ("one", "one:1", "schedule = '0 0 29 2 *'"),
+        ("app", &built, "schedule = '0 0 29 2 *'"),
+    ] {
+        runtime.docker(&["tag", &image, tag]).unwrap();
+        jobs += &format!(
+            "[[job]]\nproject = 'p'\nname = '{name}'\nimage = '{tag}'\ncommand = ['sh', '-c', 'exit 0']\n{rest}\n"
+        );
+    }
+    let file = dir.path().join("p.toml");
+    fs::write(&file, jobs).unwrap();
+    let old = World::with(1, &["--docker-host", &runtime.socket()]).await;
+    old.cli(0, &["apply", "-f", file.to_str().unwrap()])
+        .await
+        .ok();
+    old.job_when(0, "p/migrate", |it| it.summary.succeeded == 1)
+        .await;
+    let key = init(
+        &old,
+        dir.path(),
+        &[&format!("{}/repository", dir.path().display())],
+    )
+    .await;
+    old.cli(0, &["backup", "now"]).await.ok();
+    old.end().await;
+
+    let runtime = PrivateRuntime::empty().await.unwrap();
+    let new = World::with(1, &["--docker-host", &runtime.socket()]).await;
+    new.cli(0, &["restore", &key]).await.ok();
+    for name in ["migrate:1", "one:1", &built, "app"] {
+        assert_eq!(id(&runtime, name), own, "{name}");
+    }
+    let plan = new
+        .cli(0, &["plan", "-f", file.to_str().unwrap()])
+        .await
+        .ok();
+    assert!(plan.contains("nothing to do"), "{plan}");
+    new.end().await;
+}

@@ -175,11 +175,10 @@ impl Restore<'_> {
                 all.volumes.retain(|volume| {
                     specs().any(|it| it.named_volumes().any(|it| it == volume.name))
                 });
-                all.images.retain(|id, _| {
-                    specs()
-                        .flat_map(|it| it.containers())
-                        .any(|it| it.resolved.ids.iter().any(|it| it.id == *id))
-                });
+                all.succeeded.retain(|it| it.0.project == *project);
+                let mut images = std::mem::take(&mut all.images);
+                images.retain(|id, _| !all.image_names(id).is_empty());
+                all.images = images;
                 let source = all.sources.get(project);
                 all.contents.retain(|hash, _| {
                     source == Some(hash)
@@ -194,7 +193,6 @@ impl Restore<'_> {
                 });
                 all.secrets.0.retain(|it| it.id.project == *project);
                 all.projects.retain(|it| it.name == *project);
-                all.succeeded.retain(|it| it.0.project == *project);
             }
             (None, Some(name), rename) if rename.as_deref().is_none_or(is_name) => {
                 let mut volumes = Vec::from_iter(

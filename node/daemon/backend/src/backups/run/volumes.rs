@@ -34,6 +34,10 @@ impl Source {
     }
 }
 
+fn has_home(sources: &[Source], name: &str) -> bool {
+    sources.iter().any(|it| it.has_home && it.name == name)
+}
+
 /// Merges the sets that have a common name.
 fn connected(sets: impl Iterator<Item = BTreeSet<String>>) -> Vec<BTreeSet<String>> {
     sets.fold(Vec::new(), |mut groups: Vec<BTreeSet<String>>, mut set| {
@@ -75,14 +79,25 @@ impl Run<'_> {
         let mut responding = BTreeSet::new();
         for (node, inventory) in nodes {
             let node_name = self.cluster.node_label(*node).await;
+            for name in &inventory.homes {
+                if !has_home(&sources, name) {
+                    sources.push(Source {
+                        name: name.clone(),
+                        node: *node,
+                        node_name: node_name.clone(),
+                        has_home: true,
+                        problem: None,
+                    });
+                }
+            }
             for name in inventory
                 .volumes
                 .iter()
                 .filter(|it| local.contains(it.as_str()))
             {
-                if !homes
+                if !sources
                     .iter()
-                    .any(|it| it.name == *name && it.node.id == node.to_string())
+                    .any(|it| it.name == *name && it.node == *node)
                 {
                     sources.push(Source {
                         name: name.clone(),
@@ -104,6 +119,28 @@ impl Run<'_> {
             .iter()
             .filter(|it| !responding.contains(&it.name))
         {
+            let problem = Some(format!(
+                "{} is unreachable or runs a version without backups",
+                node.name
+            ));
+            let is_unlisted_home =
+                !self.cluster.is_admin(&parse(&node.reference())?) && node.state != NodeState::Left;
+            for old in self
+                .previous
+                .volumes
+                .iter()
+                .filter(|it| is_unlisted_home && it.has_home && it.node == node.name)
+            {
+                if !has_home(&sources, &old.name) {
+                    sources.push(Source {
+                        name: old.name.clone(),
+                        node: parse(&node.reference())?,
+                        node_name: node.name.clone(),
+                        has_home: true,
+                        problem: problem.clone(),
+                    });
+                }
+            }
             let fitting = specs().filter(|it| {
                 it.binding_volumes().next().is_none()
                     && it.constraints.iter().all(|it| it.met_by(&node.labels))
@@ -114,10 +151,7 @@ impl Run<'_> {
                     .any(|it| it.name == *name && it.node.id == node.id)
             });
             for name in BTreeSet::from_iter(names) {
-                let problem = Some(format!(
-                    "{} is unreachable or runs a version without backups",
-                    node.name
-                ));
+                let problem = problem.clone();
                 sources.push(Source {
                     name: name.to_owned(),
                     node: parse(&node.reference())?,
