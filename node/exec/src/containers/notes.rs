@@ -15,6 +15,8 @@ use super::group::Plan;
 
 /// Separates the name of a note from the suffix of its group's files.
 const SEPARATOR: char = '+';
+/// The suffix of a note that is being written.
+const PART: &str = ".part";
 /// Maximum size of a plan, in bytes.
 const MAX_PLAN: usize = 1 << 20;
 /// Maximum size of a note, in bytes.
@@ -113,7 +115,7 @@ impl Notes {
 
     fn write(&self, key: Key, note: &Note) -> io::Result<()> {
         // Replace atomically, because a partial note is unreadable.
-        let part = self.dir.join(format!("{}-{}.part", key.0, key.1));
+        let part = self.dir.join(format!("{}-{}{PART}", key.0, key.1));
         fs::write(&part, codec::encode(note))?;
         fs::rename(part, self.path(key))
     }
@@ -135,7 +137,7 @@ impl Notes {
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let note = name.to_str().and_then(|name| name.split(SEPARATOR).next());
-            if note.is_none_or(|name| !keep(name)) {
+            if note.is_none_or(|name| !keep(name.trim_end_matches(PART))) {
                 let _ = fs::remove_file(entry.path());
             }
         }
@@ -185,7 +187,11 @@ mod tests {
             [one, two].into()
         );
         let kept = format!("{}-{}", two.0, two.1);
+        let unfinished = notes.dir.join(format!("{kept}{PART}"));
+        fs::write(&unfinished, []).unwrap();
         notes.clear(|name| name == kept);
+        // The container's start would fail without it.
+        fs::remove_file(unfinished).unwrap();
         assert_eq!(notes.all(), [two].into());
         notes.end(two);
         notes.end(two);

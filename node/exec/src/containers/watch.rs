@@ -170,7 +170,9 @@ async fn sweep(shared: &Shared) {
     adopt::remove_predecessors(shared, &client).await;
     networks::sweep(shared, &client).await;
     shared.image_cache.trim(&client).await;
-    let tracked: BTreeSet<String> = lock(&shared.tracked)
+    // The lock keeps a new container from writing a note that this list lacks.
+    let placements = lock(&shared.tracked);
+    let tracked: BTreeSet<String> = placements
         .keys()
         .map(|(task, epoch)| format!("{task}-{epoch}"))
         .collect();
