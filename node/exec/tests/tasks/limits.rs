@@ -49,8 +49,10 @@ pub(crate) async fn another_user_can_read_its_memory_limit() {
         return;
     }
     let mut world = World::new().await;
+    // The tasks of other tests have cgroups of the same name.
     let script = "name=$(grep -o '[^/]*$' /proc/self/cgroup | grep -F \"TASK\" | head -n 1); \
-                  cat $(find /sys/fs/cgroup -path \"*/$name/memory.max\" -o -path \"*/$name/memory.limit_in_bytes\") </dev/null";
+                  for file in $(find /sys/fs/cgroup -path \"*/$name/memory.max\" -o -path \"*/$name/memory.limit_in_bytes\"); \
+                  do if grep -qx $$ ${file%/*}/cgroup.procs; then cat $file; fi; done";
     let script = script.replace("TASK", &key(0).0.to_string());
     let launch = Launch {
         user: Some("nobody".into()),
