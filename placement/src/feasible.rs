@@ -99,7 +99,7 @@ pub enum Miss {
         /// Available amount.
         have: u64,
     },
-    /// A port that the task needs is in use by another task.
+    /// A port that the task needs is in use by another task, or by the ingress.
     Port(u16),
     /// A volume that the task uses is stored on another node.
     Volume(String),
@@ -183,7 +183,7 @@ impl fmt::Display for Miss {
                     have >> 20
                 )
             }
-            Self::Port(port) => write!(f, "port {port} is in use by another task"),
+            Self::Port(port) => write!(f, "port {port} is in use by another task or the ingress"),
             Self::Volume(name) => write!(f, "its volume {name} is on another node"),
             Self::Draining => f.write_str("node is draining"),
             Self::Slowed { expected, most } => {

@@ -183,6 +183,7 @@ impl Container {
         if let Some(health) = &self.health {
             health.check()?;
         }
+        crate::options::ContainerOptions::parse(&self.runtime.labels)?.check()?;
         self.runtime.check()
     }
 

@@ -319,6 +319,10 @@ impl JobSpec {
             needs(!self.secrets.is_empty(), Capability::SECRETS),
             needs(has_network_features, Capability::NETWORK_FEATURES),
             needs(self.sizing.source.is_some(), Capability::TARGET_SOURCES),
+            needs(
+                self.containers().any(|it| it.options().need_support()),
+                Capability::CONTAINER_OPTIONS,
+            ),
         ];
         let of_steps = self.containers().skip(1).map(|step| &step.processors[..]);
         let of_steps = of_steps.filter(|processors| !processors.is_empty());

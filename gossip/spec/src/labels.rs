@@ -23,3 +23,6 @@ pub const INGRESS_ADDRESS: &str = "ingress-address";
 /// The label that a worker must be granted to act as an ingress and get TLS keys. Admins have every label.
 #[doc(hidden)]
 pub const INGRESS_GRANT: &str = "ingress";
+/// The label with the socket addresses at which a node's ingress listens, separated by commas.
+#[doc(hidden)]
+pub const INGRESS_LISTENERS: &str = "ingress-listeners";

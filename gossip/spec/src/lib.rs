@@ -16,6 +16,8 @@ pub mod job;
 pub mod labels;
 pub mod metric;
 mod mount;
+#[doc(hidden)]
+pub mod options;
 pub mod outcome;
 pub mod pipeline;
 mod policy;

@@ -94,7 +94,7 @@ impl Publish {
     /// Checks that the ingress can reach the port in the job's tasks.
     pub(crate) fn check_port(&self, spec: &JobSpec) -> Result<(), SpecError> {
         let Self { host, path, port } = self;
-        if *port == 0 && !spec.has_dynamic_port() {
+        if *port == 0 && !spec.has_dynamic_port() && !spec.uses_image_port() {
             return Err(invalid(format!("no port is specified for {host}{path}")));
         }
         check_port(FIELD, Some(*port), "", spec).map_err(|error| SpecError {

@@ -328,6 +328,10 @@ fn is_header_name(name: &str) -> bool {
             .any(|it| it.eq_ignore_ascii_case(name))
 }
 
+/// Separates the URL of [`ForwardAuth`] from that of the page to which a 401 redirects.
+#[doc(hidden)]
+pub const SIGN_IN: &str = "#signin=";
+
 fn is_url(url: &str) -> bool {
     let rest = url.strip_prefix("http://");
     let rest = rest.or_else(|| url.strip_prefix("https://"));

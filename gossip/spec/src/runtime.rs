@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
 pub use self::networks::POD_NETWORK;
-pub use self::networks::{Alias, CLUSTER_DOMAIN, NetworkOptions, PortMap, subnet};
+pub use self::networks::{
+    Alias, CLUSTER_DOMAIN, NetworkOptions, PORT_MARK, PortMap, UNREADY_MARK, subnet,
+};
 use crate::container::MAX_LISTED;
 use crate::error::SpecError;
 use crate::runtime_options::RuntimeOptions;

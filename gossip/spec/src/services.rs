@@ -1,8 +1,12 @@
 //! The services that a job uses, and the ports on which it listens.
 
+use core::net::{IpAddr, SocketAddr};
+use std::collections::BTreeMap;
+
 use crate::container::Port;
 use crate::error::SpecError;
 use crate::job::JobSpec;
+use crate::labels::INGRESS_LISTENERS;
 use crate::update::Order;
 
 /// Maximum number of services or ports that a job may list.
@@ -15,6 +19,33 @@ impl JobSpec {
     /// `health`, `publish`, `progress` and `proxy_protocol` then stands for that port.
     pub fn has_dynamic_port(&self) -> bool {
         self.expose.contains(&0)
+    }
+
+    /// Whether port 0 in `publish` stands for the port that the image exposes.
+    #[doc(hidden)]
+    pub fn uses_image_port(&self) -> bool {
+        let container = self.container.as_deref();
+        container.is_some_and(|it| !it.runtime.host_network && it.options().image_port)
+    }
+
+    /// A port of the job at which the ingress of a node with these labels listens.
+    #[doc(hidden)]
+    pub fn port_of_ingress(&self, labels: &BTreeMap<String, String>) -> Option<u16> {
+        let listeners = labels.get(INGRESS_LISTENERS)?.split(',');
+        listeners.flat_map(str::parse).find_map(|at: SocketAddr| {
+            // The address on which a process listens is unknown.
+            let (ports, address) = match at.ip() {
+                any if any.is_unspecified() => (self.reserved_ports(), None),
+                IpAddr::V4(address) => (self.fixed_ports(), Some(address)),
+                IpAddr::V6(_) => return None,
+            };
+            let own = Port {
+                address,
+                host: at.port(),
+                ..Port::default()
+            };
+            ports.iter().any(|it| it.bars(&own)).then_some(own.host)
+        })
     }
 
     /// The entries of [`JobSpec::ports`] whose port on the node is not chosen by the node.

@@ -47,6 +47,20 @@ pub struct Sharing {
     /// Maximum number of replicas that may be down because of drains. `None` uses `update.at_once`.
     #[serde(rename = "u", skip_serializing_if = "Option::is_none")]
     pub max_unavailable: Option<u32>,
+    /// The set of services of which this one is a replica. They are spread, updated and drained as one.
+    #[doc(hidden)]
+    #[serde(rename = "m", skip_serializing_if = "Option::is_none")]
+    pub set: Option<SetMember>,
+}
+
+/// The place of a service in a set, such as a StatefulSet.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetMember {
+    /// Identifies the set in its project.
+    pub name: String,
+    /// Updates begin with the highest.
+    pub ordinal: u32,
 }
 
 impl Sharing {
@@ -109,6 +123,7 @@ impl JobSpec {
             (sharing.each_node && self.name.is_empty(), "on", "a service on each node needs a name", "add `name`"),
             (sharing.each_node && self.count != 1, "count", "a service on each node has one replica per node", "omit `count`"),
             (sharing.each_node && !self.volume_copies.is_empty(), "volumes", "each node has its own volume, which cannot be copied to the others", "omit `copies`"),
+            (sharing.set.is_some() && (!is_service || sharing.each_node || self.schedule.is_some()), "labels", "only a service with a count can belong to a set", "remove the label `starling/set`"),
             (sharing.max_unavailable.is_some() && !is_service, "max_unavailable", "it applies only to services", "add `restart = \"always\"`, or omit it"),
         ];
         match rules.into_iter().find(|(is_broken, ..)| *is_broken) {

@@ -102,6 +102,18 @@ pub struct Current {
     pub is_gated: bool,
     /// The last scheduled time that it had handled when it stopped, in seconds since 1970.
     pub planned: u64,
+    /// Only for a member of a set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<MemberStatus>,
+}
+
+/// The state of a member of a set, on which the owners of the other members act.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MemberStatus {
+    /// The nodes of its tasks.
+    pub hosts: Vec<NodeId>,
+    /// Whether its tasks are ready and not about to stop.
+    pub serves: bool,
 }
 
 /// A project that was taken down at some time.

@@ -26,6 +26,8 @@ pub use starling_spec::{
     outcome, publish, readiness, route, runtime, runtime_options, schedule, secrets, update, vm,
     volume_copies, volumes,
 };
+#[doc(hidden)]
+pub use starling_spec::{options, sharing::SetMember};
 pub use starling_types::{
     Aged, CodecError, ContainerRuntime, Digest, Ed25519, Freshness, IdError, JobId, Load,
     MAX_FRAME, NodeId, NodeStatic, Observation, ObservationError, OpenObservation, OpenRecord,

@@ -20,6 +20,9 @@ pub struct Declaration {
     pub prune: bool,
     /// The applied files, without secret values. Without this field, the change is not recorded as a revision.
     pub source: Option<Vec<SourceFile>>,
+    /// The project's `revised_ms`, if `source` builds on that revision. Another revision since then is an error.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub merges: Option<u64>,
 }
 
 /// A file of a revision.
@@ -30,6 +33,26 @@ pub struct SourceFile {
     pub name: String,
     /// Its text.
     pub text: String,
+    /// For Kubernetes manifests, how they were read. A later `apply` merges its objects with theirs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context: Option<SourceContext>,
+}
+
+/// The options with which manifests were applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SourceContext {
+    /// The namespace of the objects that name none.
+    pub namespace: String,
+    /// The namespace in which short Service names are resolved, if it is not that of the objects.
+    pub renamed: Option<String>,
+    /// The node to which the workloads are pinned.
+    pub on: Option<String>,
+    /// The keys and kinds whose differences were accepted.
+    pub ignore: Vec<String>,
+    /// The version of the secret that has each hidden value, by the value's name.
+    pub secrets: std::collections::BTreeMap<String, String>,
 }
 
 /// The declared services and schedules of a project.
@@ -38,6 +61,15 @@ pub struct SourceFile {
 pub struct DeclaredProject {
     /// Whether this node accepts declarations. It does not if it is a worker, or a member runs an older version.
     pub declares: bool,
+    /// Whether `down` was the last command for the whole project.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub taken_down: bool,
+    /// The time of the latest revision, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revised_ms: Option<u64>,
+    /// Whether most admin nodes are unreachable. They may have a later revision.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_minority: bool,
     /// The services and schedules, by name.
     pub services: Vec<DeclaredService>,
     /// Warnings about the request.

@@ -20,6 +20,9 @@ pub struct DeployRequest {
     /// Whether to stop the project's jobs that are not in the file. Default: false.
     #[serde(default)]
     pub prune: bool,
+    /// Keys and Kubernetes kinds whose differences are accepted. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignore: Vec<String>,
 }
 
 impl DeployRequest {

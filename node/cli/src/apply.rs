@@ -9,8 +9,8 @@ use std::time::Duration;
 use clap::Args;
 use starling_api::{Client, DeployEvent, DeployEventKind, JobRequest, Quantity};
 use starling_deploy::plan::Plan;
-use starling_deploy::source::Source;
-use starling_deploy::{Asked, Deployer, Rollout, is_service};
+use starling_deploy::source::{Draft, Source};
+use starling_deploy::{Asked, ClusterState, Deployer, Rollout, is_service};
 
 use crate::connect::Connect;
 use crate::error::CliError;
@@ -22,6 +22,7 @@ use crate::{bind_mounts, files, images, output, values, wait};
 /// Reads a Starling job file (TOML), a Compose file, or Kubernetes manifests. A job file defines one job, such as
 /// command = ["sleep", "60"], or several in [[job]] tables. For all keys and their defaults, see docs/job-keys.md.
 /// Several Compose files are merged in order; several manifests or job files are applied together.
+/// Manifests are merged with those that the project has stored, as with kubectl.
 ///
 /// Jobs from [[job]] tables, Compose services and manifests belong to a project, in which they are identified by name.
 /// Missing jobs are submitted and unchanged jobs keep running. A changed service (restart = "always") gets a rolling
@@ -69,23 +70,41 @@ pub(crate) struct FileArgs {
     /// Enable a Compose profile, or `*` for all; may be repeated [default: COMPOSE_PROFILES]
     #[arg(long = "profile", value_name = "NAME")]
     profiles: Vec<String>,
-    /// Stop jobs of the project that are not in the file
+    /// Accept how Starling differs for this key or Kubernetes kind, which removes its warning or refusal; may be repeated
+    #[arg(long, value_name = "KEY")]
+    ignore: Vec<String>,
+    /// Stop jobs of the project that are not in the file, and drop the Kubernetes objects of earlier commands
     #[arg(long)]
     pub(crate) prune: bool,
 }
 
 impl FileArgs {
-    /// Reads the file and prints its warnings.
-    pub(crate) fn read(&self) -> Result<Source, CliError> {
+    /// Reads the file and prints its warnings. Without a cluster, it must be complete in itself.
+    pub(crate) async fn read(&self, client: Option<&Client>) -> Result<Source, CliError> {
         let asked = Asked {
             project: self.project.as_deref(),
             on: self.on.as_deref(),
             profiles: &self.profiles,
             env_files: &self.env_file,
+            ignore: &self.ignore,
             ..Asked::default()
         };
-        let source = Source::read(&self.file, asked)?;
+        let draft = Draft::read(&self.file, asked)?;
+        let state = match client {
+            Some(client) => {
+                deployer(client)
+                    .cluster_state(&draft.needs(asked, self.prune))
+                    .await
+            }
+            None => Ok(ClusterState::default()),
+        };
+        // A problem of the file comes before one of the connection.
+        let source = draft.parse(Asked {
+            cluster: state.as_ref().ok(),
+            ..asked
+        })?;
         source.warn(&print);
+        state?;
         Ok(source)
     }
 }
@@ -125,9 +144,9 @@ pub(crate) fn deployer_for(client: &Client, json: bool) -> Deployer<'_> {
 }
 
 pub(crate) async fn apply(args: ApplyArgs) -> Result<ExitCode, CliError> {
-    let mut file = args.file.read()?;
-    let flags = &args.submitting;
-    let client = args.connect.client()?;
+    let client = args.connect.client();
+    let mut file = args.file.read(client.as_ref().ok()).await?;
+    let (client, flags) = (client?, &args.submitting);
     let deployer = deployer_for(&client, flags.json);
     files::send_all(&client, file.prepare_files().await?).await?;
     images::build(&client, &mut file.wanted.jobs).await?;

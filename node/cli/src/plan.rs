@@ -38,9 +38,10 @@ pub(crate) async fn plan(args: PlanArgs) -> Result<ExitCode, CliError> {
 }
 
 async fn show(args: PlanArgs) -> Result<ExitCode, CliError> {
-    let mut file = args.file.read()?;
+    let client = args.connect.client();
+    let mut file = args.file.read(client.as_ref().ok()).await?;
     file.prepare_files().await?;
-    let client = args.connect.client()?;
+    let client = client?;
     images::last_built(&client, &mut file.wanted.jobs).await?;
     bind_mounts::check(&client, &file.wanted.jobs).await?;
     file.fit_to_cluster(deployer(&client)).await?;

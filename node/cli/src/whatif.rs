@@ -229,7 +229,7 @@ async fn changes(
     snapshot: &Snapshot,
     client: Option<&Client>,
 ) -> Result<FileChanges, CliError> {
-    let mut file = args.read()?;
+    let mut file = args.read(client).await?;
     file.prepare_files().await?;
     let mut steps = Vec::new();
     if let Some(client) = client {

@@ -155,20 +155,9 @@ impl Rollout<'_> {
                 }
             }
             if is_last {
-                let is_small = self
-                    .file
-                    .files
-                    .iter()
-                    .map(|it| it.text.len())
-                    .sum::<usize>()
-                    <= MAX_SOURCE;
-                // A deployer of one project must not read the jobs of another.
-                let is_stored = is_small && self.file.projects.len() == 1;
-                declaration.source = Some(if is_stored {
-                    self.file.files.clone()
-                } else {
-                    Vec::new()
-                });
+                let files = self.file.files_of(project);
+                let is_small = files.iter().map(|it| it.text.len()).sum::<usize>() <= MAX_SOURCE;
+                declaration.source = Some(if is_small { files.to_vec() } else { Vec::new() });
                 declaration.stop = self
                     .file
                     .wanted
@@ -178,6 +167,7 @@ impl Rollout<'_> {
                     .map(|it| it.name().to_owned())
                     .collect();
                 declaration.prune = plan.prunes;
+                declaration.merges = self.file.bases.get(project).copied();
             } else if own.is_empty() {
                 continue;
             }
@@ -275,7 +265,10 @@ impl Deployer<'_> {
             }
             sleep(pause).await;
             pause = POLL_INTERVAL.after(pause);
-            refresh(state, self.client.declared(project).await?);
+            refresh(
+                state,
+                crate::watch::patiently(|| self.client.declared(project)).await?,
+            );
         };
         Err(DeployError::Other(plain(&problem)))
     }

@@ -2,7 +2,7 @@
 //! which reaches the cluster only through the API.
 //!
 //! ```text
-//!   text ─ Source::parse ─ prepare_files ─ plan ─ execute ─ verify
+//!   Draft ─ cluster_state ─ Source ─ prepare_files ─ plan ─ execute ─ verify
 //! ```
 //!
 //! An internal package of the daemon, without a stable API.
@@ -19,9 +19,13 @@ pub mod files;
 mod images;
 mod isolation;
 mod items;
+mod merge;
 mod namesakes;
+mod networks;
+mod options;
 mod permissions;
 pub mod plan;
+mod ports;
 pub mod quotas;
 mod rollout;
 mod run_once;
@@ -29,6 +33,7 @@ mod secrets;
 pub mod simulator;
 pub mod sizing;
 pub mod source;
+mod traefik;
 mod volumes;
 mod watch;
 
@@ -41,6 +46,7 @@ use starling_jobfile::JobFileError;
 pub use down::down_summary;
 pub use rollout::{DEPENDENCY_TIMEOUT, Rollout};
 pub use run_once::fits;
+pub use starling_jobfile::cluster_state::ClusterState;
 pub use starling_jobfile::compose::Asked;
 pub use starling_jobfile::export;
 pub use watch::is_service;

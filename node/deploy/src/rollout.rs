@@ -62,6 +62,13 @@ impl Rollout<'_> {
                             step.name
                         ));
                     }
+                    _ if self
+                        .file
+                        .wanted
+                        .merged
+                        .known_names
+                        .keys()
+                        .any(|it| it.1 == step.name) => {}
                     (Some(job), _) => self.deployer.note(&format!(
                         "job {job} ({}) is not in the file and keeps running; --prune stops it",
                         step.name
@@ -361,7 +368,7 @@ impl Rollout<'_> {
         let deadline = Instant::now() + limit;
         let mut pause = POLL_INTERVAL.first;
         loop {
-            if holds(&self.deployer.client.job(job).await?)? {
+            if holds(&crate::watch::patiently(|| self.deployer.client.job(job)).await?)? {
                 return Ok(Ok(()));
             }
             if Instant::now() >= deadline {

@@ -13,7 +13,10 @@ use starling_api::{
     ApiError, ClientError, FileEntry, FileRequest, JobDetail, JobRequest, JobState, JobSummary,
     NodeState, PlanAction, RemoveSecret, SetSecret, TrustMode, codes,
 };
-use starling_jobfile::desired_jobs::{DesiredJob, DesiredJobs, InlineSecret, SecretPlace};
+use starling_jobfile::desired_jobs::{
+    DesiredJob, DesiredJobs, InlineSecret, Merged, Name, SecretPlace,
+};
+use starling_jobfile::kube::{hidden_secret, needs_value};
 use starling_placement::Capability;
 use starling_spec::SecretRef;
 use starling_spec::secrets::{MAX_NAME, MAX_SECRETS, MAX_VALUE, TLS_PREFIX};
@@ -84,6 +87,27 @@ pub(crate) fn withhold(one: &mut DesiredJob) {
     }
 }
 
+fn hidden_in(job: &JobRequest) -> Option<String> {
+    hidden_secret(&serde_json::to_string(job).ok()?).map(str::to_owned)
+}
+
+fn lacks_value(one: &DesiredJob, name: &str) -> DeployError {
+    DeployError::Usage(starling_api::text::plain(&format!(
+        "`{}`: {}",
+        one.name(),
+        needs_value(name)
+    )))
+}
+
+/// Refuses the jobs that have a hidden value of a stored Secret where no secret can stand for it.
+pub(crate) fn check_hidden(wanted: &DesiredJobs) -> Result<(), DeployError> {
+    wanted.jobs.iter().try_for_each(|one| {
+        let mut rest = one.clone();
+        withhold(&mut rest);
+        hidden_in(&rest.job).map_or(Ok(()), |name| Err(lacks_value(one, &name)))
+    })
+}
+
 /// Undoes [`withhold`] in `job`, whose other keys may have changed since.
 fn put_back(job: &mut JobRequest, original: &JobRequest) {
     (job.env, job.files) = (original.env.clone(), original.files.clone());
@@ -117,8 +141,11 @@ fn read_value(entry: FileEntry) -> Result<Vec<u8>, String> {
     read.map(|_| value).map_err(|error| error.to_string())
 }
 
-/// The reference and the value of each secret of a job, or the reason why one cannot be a secret.
-fn values(one: &DesiredJob, original: &JobRequest) -> Result<Vec<(SecretRef, Vec<u8>)>, String> {
+/// A reference, its value, and its name in the file.
+type Value = (SecretRef, Vec<u8>, String);
+
+/// The secrets of a job, or the reason why one cannot be a secret.
+fn values(one: &DesiredJob, original: &JobRequest) -> Result<Vec<Value>, String> {
     if one.secrets.len() > MAX_SECRETS {
         return Err(format!("it has more than {MAX_SECRETS} secrets"));
     }
@@ -146,7 +173,7 @@ fn values(one: &DesiredJob, original: &JobRequest) -> Result<Vec<(SecretRef, Vec
         if value.len() > MAX_VALUE {
             return Err(problem("it is larger than 128 KiB"));
         }
-        values.push((reference, value));
+        values.push((reference, value, secret.name.clone()));
     }
     Ok(values)
 }
@@ -174,6 +201,9 @@ struct Settlement<'a> {
     /// A message about a member that cannot use secrets, if there is one.
     outdated: Option<String>,
     jobs: Vec<JobSummary>,
+    merged: &'a Merged,
+    /// The version of each name in the file. `None` if it has none, or several.
+    versions: BTreeMap<Name, Option<String>>,
 }
 
 impl Settlement<'_> {
@@ -204,7 +234,7 @@ impl Settlement<'_> {
         }
     }
 
-    async fn job(&self, one: &mut DesiredJob) -> Result<(), DeployError> {
+    async fn job(&mut self, one: &mut DesiredJob) -> Result<(), DeployError> {
         let Some(original) = one.with_values.take() else {
             return Ok(());
         };
@@ -218,23 +248,41 @@ impl Settlement<'_> {
             Some(outdated) if !is_sealed => Err(outdated.clone()),
             _ => values(one, &original),
         };
+        let hidden = hidden_in(&original);
         let reason = match values {
             Err(reason) => reason,
-            Ok(_) if existing.is_some_and(|job| keeps_tasks(&clear, &job)) => {
+            Ok(_) if hidden.is_none() && existing.is_some_and(|job| keeps_tasks(&clear, &job)) => {
                 "it already runs that way; its next update, or `down` and `apply`, seals them"
                     .to_owned()
             }
             Ok(values) => {
                 let project = one.job.project.clone().unwrap_or_default();
-                for (mut secret, value) in values {
-                    let version = self.version(&project, &secret.name, &value).await?;
-                    secret.version = version.and_then(|it| it.parse().ok());
-                    let keys = keys(&mut one.job, &secret.step);
-                    keys.secrets.push(secret.to_string());
+                let mut references = Vec::new();
+                for (mut secret, value, name) in values {
+                    let (key, text) = ((project.clone(), name), String::from_utf8_lossy(&value));
+                    let version = match hidden_secret(&text) {
+                        Some(hidden) => {
+                            let known = self.merged.hidden.get(&(key.clone(), text.to_string()));
+                            Some(known.ok_or_else(|| lacks_value(one, hidden))?.clone())
+                        }
+                        None => self.version(&project, &secret.name, &value).await?,
+                    };
+                    secret.version = version.as_ref().and_then(|it| it.parse().ok());
+                    let known = self.versions.entry(key).or_insert_with(|| version.clone());
+                    known.take_if(|known| Some(&*known) != version.as_ref());
+                    references.push(secret);
+                }
+                for secret in references {
+                    keys(&mut one.job, &secret.step)
+                        .secrets
+                        .push(secret.to_string());
                 }
                 return Ok(());
             }
         };
+        if let Some(hidden) = hidden {
+            return Err(lacks_value(one, &hidden));
+        }
         let name = one.name();
         self.deployer.warn(&format!(
             "the secrets of `{name}` are stored unencrypted with the job, because {reason}"
@@ -244,6 +292,27 @@ impl Settlement<'_> {
         }
         *one = clear;
         Ok(())
+    }
+
+    /// Stores the values that no job uses yet. If that fails, a later command asks for their manifest.
+    async fn unused_values(&mut self, certificates: &BTreeMap<Name, Vec<u8>>) {
+        for (key, value) in self
+            .merged
+            .secret_values
+            .iter()
+            .filter(|_| self.stores && self.outdated.is_none())
+        {
+            let tls = key
+                .1
+                .strip_suffix(".tls.key")
+                .or_else(|| key.1.strip_suffix(".tls.crt"));
+            if !self.versions.contains_key(key)
+                && !tls.is_some_and(|it| certificates.contains_key(&(key.0.clone(), it.to_owned())))
+            {
+                let version = self.version(&key.0, &secret_name(&key.1), value).await;
+                self.versions.insert(key.clone(), version.ok().flatten());
+            }
+        }
     }
 
     async fn certificate(&self, project: &str, name: &str, pem: &[u8]) -> Result<(), ClientError> {
@@ -268,6 +337,38 @@ impl Settlement<'_> {
     }
 }
 
+/// Notes the version of each value in the last file that its project stores: the new ones, and the earlier ones that do not
+/// depend on a Secret of this command.
+fn record_versions(merged: &mut Merged, new: BTreeMap<Name, Option<String>>) {
+    let mut versions: BTreeMap<_, _> = merged
+        .hidden
+        .iter()
+        .map(|((key, _), version)| (key.clone(), Some(version.clone())))
+        .collect();
+    for (key, text) in merged.hidden.keys() {
+        let mut names = text
+            .match_indices('<')
+            .filter_map(|it| hidden_secret(&text[it.0..]));
+        if names.any(|name| {
+            merged
+                .secret_values
+                .contains_key(&(key.0.clone(), name.to_owned()))
+        }) {
+            versions.remove(key);
+        }
+    }
+    versions.extend(new);
+    for (project, files) in &mut merged.sources {
+        let own = versions.iter().filter(|it| it.0.0 == *project);
+        let mut own: BTreeMap<_, _> = own
+            .filter_map(|(key, version)| Some((key.1.clone(), version.clone()?)))
+            .collect();
+        for context in files.iter_mut().rev().flat_map(|it| &mut it.context) {
+            context.secrets = std::mem::take(&mut own);
+        }
+    }
+}
+
 impl Deployer<'_> {
     /// Makes the jobs refer to exact versions of their secrets, so that a plan shows a changed value. With `stores`,
     /// the file's new values are stored.
@@ -277,7 +378,12 @@ impl Deployer<'_> {
         stores: bool,
     ) -> Result<(), DeployError> {
         self.pin_secrets(&mut wanted.jobs).await?;
-        if wanted.certificates.is_empty() && wanted.jobs.iter().all(|it| it.with_values.is_none()) {
+        self.check_hidden_certificates(&wanted.merged).await?;
+        if wanted.certificates.is_empty()
+            && wanted.merged.secret_values.is_empty()
+            && wanted.jobs.iter().all(|it| it.with_values.is_none())
+        {
+            record_versions(&mut wanted.merged, BTreeMap::new());
             return Ok(());
         }
         let (nodes, capable) = (
@@ -301,7 +407,9 @@ impl Deployer<'_> {
             Some(_) if is_locked().await => None,
             outdated => outdated,
         };
-        let settlement = Settlement {
+        let mut settlement = Settlement {
+            merged: &wanted.merged,
+            versions: BTreeMap::new(),
             deployer: self,
             stores,
             outdated: outdated
@@ -313,6 +421,26 @@ impl Deployer<'_> {
         }
         for ((project, name), pem) in &wanted.certificates {
             settlement.certificate(project, name, pem).await?;
+        }
+        settlement.unused_values(&wanted.certificates).await;
+        let versions = settlement.versions;
+        record_versions(&mut wanted.merged, versions);
+        Ok(())
+    }
+
+    /// Warns of the stored TLS Secrets that a route names for the first time.
+    async fn check_hidden_certificates(self, merged: &Merged) -> Result<(), ClientError> {
+        for (project, name) in &merged.hidden_certificates {
+            let (own, stored) = (
+                format!("{TLS_PREFIX}{}", secret_name(name)),
+                self.client.secrets().await?.items,
+            );
+            if !stored
+                .iter()
+                .any(|it| it.project == *project && it.name == own)
+            {
+                self.warn(&format!("the certificate of the Secret `{name}` is not installed; apply its manifest again"));
+            }
         }
         Ok(())
     }
@@ -392,7 +520,7 @@ mod tests {
         let values = values(one, &before).unwrap().into_iter();
         put_back(&mut one.job, &before);
         assert_eq!(one.job, before);
-        let line = |(secret, value): (SecretRef, _)| {
+        let line = |(secret, value, _): (SecretRef, _, _)| {
             format!(
                 "{}:{secret} {}",
                 secret.step,

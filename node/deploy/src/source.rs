@@ -1,8 +1,9 @@
 //! Parses files in any of the supported formats.
 
+mod draft;
 mod files;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,12 +21,13 @@ use starling_jobfile::{Budget, job_file, kube};
 use starling_request::fill_in_time_zone;
 
 use crate::{DeployError, Deployer, run_once};
+pub use draft::{Draft, Needs};
 
 /// Maximum length of the project and the node that the caller specifies, in bytes. Each job gets a copy.
 const MAX_OPTION: usize = 1024;
 
 /// The text of a file.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Input {
     /// The file's path, or another name for messages.
     name: String,
@@ -53,7 +55,11 @@ pub struct Source {
     /// The texts, without secret values.
     pub(crate) files: Vec<SourceFile>,
     pasted: bool,
-    has_manifests: bool,
+    pub has_manifests: bool,
+    /// Whether the objects that the manifests lack are to remain.
+    merges: bool,
+    /// The revision of each project with which they are merged; see [`starling_api::Declaration::merges`].
+    pub(crate) bases: BTreeMap<String, u64>,
     /// The job files, each with the positions of its jobs in `wanted`.
     job_files: Vec<(Input, Range<usize>)>,
 }
@@ -61,12 +67,7 @@ pub struct Source {
 impl Source {
     /// Parses `text`. Unless it is pasted, paths in it are relative to the directory of `name`.
     pub fn parse(name: &str, text: &str, asked: Asked<'_>) -> Result<Self, DeployError> {
-        let input = Input {
-            name: name.to_owned(),
-            text: text.to_owned(),
-            default_project: asked.default_project.map(str::to_owned),
-        };
-        Self::parse_all(vec![input], asked)
+        Draft::of_text(name, text, asked).parse(asked)
     }
 
     /// Parses files of one format.
@@ -95,6 +96,11 @@ impl Source {
             projects: BTreeSet::new(),
             pasted: asked.pasted,
             has_manifests: kube::has_manifest(yaml.iter().map(|it| &*it.text)),
+            merges: asked.cluster.is_some_and(|it| it.manifests.is_some()),
+            bases: asked
+                .cluster
+                .map(|it| it.revised_ms.clone())
+                .unwrap_or_default(),
             job_files: Vec::new(),
         };
         let is_compose = toml.is_empty() && !source.has_manifests;
@@ -130,7 +136,21 @@ impl Source {
             }
         }
         source.add_job_files(toml, asked)?;
-        source.keep_texts(&yaml);
+        if !source.has_manifests {
+            source.keep_texts(&yaml);
+        } else if source.merges {
+            crate::secrets::check_hidden(&source.wanted)?;
+            if asked.cluster.is_some_and(|it| it.in_minority)
+                && !source.wanted.merged.kept.is_empty()
+            {
+                let text = "most admin nodes are unreachable, so the project's stored manifests may be outdated; \
+                    use a node that reaches them, or pass all manifests with --prune";
+                return Err(DeployError::Other(text.to_owned()));
+            }
+            source
+                .projects
+                .extend(source.wanted.merged.sources.keys().cloned());
+        }
         check_unique_names(&source.name, &source.wanted.jobs)?;
         let jobs = source.wanted.jobs.iter().chain(&source.wanted.off);
         source
@@ -160,7 +180,21 @@ impl Source {
 
     /// The memory that the files and their jobs take, in bytes. It is an estimate on the high side.
     pub fn size(&self) -> usize {
-        self.wanted.size + self.files.iter().map(|it| it.text.len()).sum::<usize>()
+        let files = self
+            .files
+            .iter()
+            .chain(self.wanted.merged.sources.values().flatten());
+        self.wanted.size + files.map(|it| it.text.len()).sum::<usize>()
+    }
+
+    /// The files that a project stores with its revision.
+    pub(crate) fn files_of(&self, project: &str) -> &[SourceFile] {
+        match self.wanted.merged.sources.get(project) {
+            Some(files) => files,
+            // A deployer of one project must not read the jobs of another.
+            None if self.projects.len() == 1 => &self.files,
+            None => &[],
+        }
     }
 
     /// Adds the jobs of TOML files, or reports the errors of all files.
@@ -254,6 +288,9 @@ impl Source {
         let (stores, restrictions) = (purpose == Purpose::Apply, deployer.restrictions().await?);
         deployer.check_namesakes(&self.wanted.jobs, stores).await?;
         if self.has_manifests {
+            if self.merges {
+                deployer.fit_merged(&mut self.wanted).await?;
+            }
             let mut confined = deployer.isolate_pods(&mut self.wanted).await?;
             if restrictions
                 .as_ref()
@@ -266,6 +303,16 @@ impl Source {
                 .await?;
             deployer
                 .drop_unusable_addresses(&mut self.wanted, restrictions.is_some())
+                .await?;
+        }
+        deployer.join_shared_networks(&mut self.wanted).await?;
+        if self.job_files.is_empty() {
+            let nodes = deployer.client.nodes().await?.items;
+            deployer.warn_of_shared_middlewares(&self.wanted).await?;
+            deployer.fit_options(&mut self.wanted, &nodes)?;
+            deployer.avoid_ingress_ports(&mut self.wanted, &nodes, self.has_manifests);
+            deployer
+                .warn_of_distant_traefik(&self.wanted, &nodes)
                 .await?;
         }
         let apart = &self.wanted.apart;

@@ -16,8 +16,8 @@ use crate::{DeployError, Deployer};
 
 /// Interval between status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum time for a restarted daemon to reach its peers.
-const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time for a daemon to restart and reach its peers.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which a new service must keep running, or may lack a node.
 const SETTLE_TIME: Duration = Duration::from_millis(1_250);
 /// Maximum time to wait for a task to start. It may be pulling an image.
@@ -82,6 +82,24 @@ fn settle_time(job: &JobDetail) -> Duration {
     }
 }
 
+/// Repeats a query while the daemon restarts. It then does not find the jobs of other owners at once.
+pub(crate) async fn patiently<T, F: Future<Output = Result<T, ClientError>>>(
+    query: impl Fn() -> F,
+) -> Result<T, ClientError> {
+    let deadline = Instant::now() + REJOIN_TIMEOUT;
+    loop {
+        match query().await {
+            Err(ClientError::Refused(error))
+                if ![codes::NOT_FOUND, codes::UNAVAILABLE].contains(&&*error.code) =>
+            {
+                return Err(ClientError::Refused(error));
+            }
+            Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
+    }
+}
+
 impl Deployer<'_> {
     /// Watches services for a moment, and fails if any of them crashes repeatedly. A service that cannot be placed
     /// yet causes only a message.
@@ -110,7 +128,7 @@ impl Deployer<'_> {
         let begin = Instant::now();
         let (mut last, mut changed) = (None, begin);
         loop {
-            let job = self.client.job(id).await?;
+            let job = patiently(|| self.client.job(id)).await?;
             let summary = &job.summary;
             if is_crashing(summary) {
                 return self.crash_report(id).await.map(Some);
@@ -135,7 +153,7 @@ impl Deployer<'_> {
 
     /// Describes why a service crashes, with the last output of a task.
     pub(crate) async fn crash_report(&self, id: &str) -> Result<String, ClientError> {
-        let job = self.client.job(id).await?;
+        let job = patiently(|| self.client.job(id)).await?;
         let name = plain(&job.summary.qualified_name());
         let mut lines = vec![plain(&job.summary.health().sentence(&name))];
         let has_exited = |task: &&TaskView| task.state != TaskState::Running;
@@ -180,20 +198,9 @@ impl Deployer<'_> {
             .collect()
     }
 
-    /// A job that is known to exist. A daemon that has just restarted does not find the jobs of other owners at once.
+    /// A job that is known to exist.
     pub(crate) async fn find_again(&self, job: &str) -> Result<JobSummary, ClientError> {
-        let deadline = Instant::now() + REJOIN_TIMEOUT;
-        loop {
-            match self.client.job_summary(job).await {
-                Err(ClientError::Refused(error))
-                    if [codes::NOT_FOUND, codes::UNAVAILABLE].contains(&&*error.code)
-                        && Instant::now() < deadline =>
-                {
-                    sleep(POLL_INTERVAL).await
-                }
-                result => return result,
-            }
-        }
+        patiently(|| self.client.job_summary(job)).await
     }
 
     /// Waits for an update to complete and reports its progress. Fails if it is paused or rolled back.

@@ -59,6 +59,12 @@ impl Declarations {
         }
     }
 
+    /// Whether a project was taken down after its last revision.
+    pub fn is_taken_down(&self, name: &str) -> bool {
+        let down = self.project(name).map(|it| it.down.stamp);
+        down.is_some_and(|down| self.revisions(name).all(|it| it.1.stamp < down))
+    }
+
     fn project(&self, name: &str) -> Option<&Project> {
         match self.table.get(&Key::Project(name.to_owned()))? {
             Entry::Project(project) => Some(project),

@@ -178,6 +178,8 @@ pub struct Job {
     /// Whether hosts are probed directly, because one refused its tasks for a slowdown limit, which scouts do not know,
     /// after repeated refusals, or because its replicas are rebalanced.
     pub(crate) asks_hosts: bool,
+    /// The nodes of the other members of its set, as of its latest round.
+    pub(crate) siblings: Vec<NodeId>,
     /// Whether a host refused its tasks because another job must run apart from it.
     pub(crate) is_repelled: bool,
     /// Number of its claims in a row of which the host accepted nothing.
@@ -232,6 +234,7 @@ impl Job {
             waits: None,
             search: None,
             asks_hosts: false,
+            siblings: Vec::new(),
             is_repelled: false,
             refusals: 0,
             durable: false,

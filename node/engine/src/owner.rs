@@ -9,6 +9,7 @@ mod liveness;
 mod reconciler;
 mod replication;
 mod scheduler;
+mod sets;
 mod targets;
 mod timers;
 mod workloads;

@@ -296,6 +296,19 @@ impl Executors {
         self.containers.has_started(key) || self.groups.has_started(key)
     }
 
+    /// The time until a check of a container with [`Checks`](starling_wire::options::Checks) or start hooks may begin.
+    /// `None` until its hooks have run and its startup check has passed.
+    #[doc(hidden)]
+    pub fn remaining_delay(&self, key: (TaskId, Epoch), delay_ms: u32) -> Option<Duration> {
+        self.containers.remaining_delay(key, delay_ms)
+    }
+
+    /// Whether the main container of a task has started and then ended without a stop request.
+    #[doc(hidden)]
+    pub fn has_crashed(&self, key: (TaskId, Epoch)) -> bool {
+        self.containers.has_crashed(key)
+    }
+
     /// Whether the main program of a task with steps has started, and its sidecar containers are ready. With
     /// `needs_health`, a health check that the container runtime runs must have passed too.
     pub fn is_group_ready(&self, key: (TaskId, Epoch), needs_health: bool) -> bool {

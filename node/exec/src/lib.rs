@@ -20,10 +20,14 @@ pub use containers::{
     SharedNetwork, Sockets, VOLUME_ROOT, image_runs, processors_for, secret_variable,
     share_with_group, shared_networks,
 };
+#[doc(hidden)]
+pub use containers::{HostIdentity, identify};
 pub use devices::{Declaration, DeclarationError, Devices};
 pub use error::{CommandError, RuntimeError};
 pub use executors::{ExecEvents, Executors, TaskNetwork};
 pub use freeze::{FreezeError, Frozen};
+#[doc(hidden)]
+pub use group::ReadyFilter;
 #[doc(hidden)]
 pub use projects::{IsolatedTasks, IsolationError, IsolationSupport};
 #[doc(hidden)]

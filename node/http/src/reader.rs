@@ -9,9 +9,10 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde::Deserialize as _;
 use starling_api::{ApiError, DeployRequest, codes};
-use starling_deploy::source::Source;
-use starling_deploy::{Asked, DeployError};
+use starling_deploy::source::{Draft, Needs, Source};
+use starling_deploy::{Asked, ClusterState, DeployError};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::sync::Mutex;
@@ -26,6 +27,8 @@ const COMMAND: &str = "read-file";
 const MAX_MEMORY: u64 = 128 << 20;
 /// Maximum CPU time of the child, in seconds.
 const MAX_CPU: u64 = 10;
+/// Maximum size of the cluster's state as JSON, in bytes.
+const MAX_STATE: u64 = 16 << 20;
 /// The child's stack, in bytes. It is half that of the daemon's threads.
 const STACK: usize = 1 << 20;
 
@@ -42,14 +45,33 @@ impl Reader {
         Self { program, turn }
     }
 
-    /// The inner error is a problem of the file.
+    /// The parts of the cluster's state that a file may build on.
+    pub(crate) async fn needs(&self, request: &Arc<DeployRequest>) -> Result<Needs, ApiError> {
+        let (own, state) = (Arc::clone(request), ClusterState::default());
+        self.run((request, Some(&state)), move || needs(&own)).await
+    }
+
+    /// Follows [`Reader::needs`]. The inner error is a problem of the file.
     pub(crate) async fn read(
         &self,
-        request: DeployRequest,
+        request: &Arc<DeployRequest>,
+        state: ClusterState,
     ) -> Result<Result<Source, DeployError>, ApiError> {
+        let (own, state) = (Arc::clone(request), Arc::new(state));
+        let (tried, own_state) = ((state.size() > 0).then_some(&*state), Arc::clone(&state));
+        self.run((request, tried), move || parse(&own, &own_state))
+            .await
+    }
+
+    /// Runs `work`, after a trial with the state if one is given.
+    async fn run<T: Send + 'static>(
+        &self,
+        (request, state): (&DeployRequest, Option<&ClusterState>),
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ApiError> {
         let turn = Arc::clone(&self.turn).lock_owned().await;
-        if let Some(program) = &self.program {
-            let has_passed = trial(program, &request).await.map_err(|error| {
+        if let Some((program, state)) = self.program.as_ref().zip(state) {
+            let has_passed = trial(program, request, state).await.map_err(|error| {
                 ApiError::new(
                     codes::UNAVAILABLE,
                     format!("cannot start the file reader: {error}"),
@@ -66,28 +88,45 @@ impl Reader {
             }
         }
         // The turn lasts while the reader runs, even if the client disconnects.
-        let read = tokio::task::spawn_blocking(move || (parse(&request), drop(turn)).0);
+        let read = tokio::task::spawn_blocking(move || (work(), drop(turn)).0);
         read.await
             .map_err(|error| ApiError::internal(error.to_string()))
     }
 }
 
-fn parse(request: &DeployRequest) -> Result<Source, DeployError> {
+fn draft(request: &DeployRequest) -> (Draft, Asked<'_>) {
     let asked = Asked {
         project: request.project.as_deref().filter(|name| !name.is_empty()),
         on: request.on.as_deref().filter(|name| !name.is_empty()),
+        ignore: &request.ignore,
         pasted: true,
         ..Asked::default()
     };
-    Source::parse(
-        FILE_NAME,
-        request.text.trim_start_matches('\u{feff}'),
+    (
+        Draft::of_text(
+            FILE_NAME,
+            request.text.trim_start_matches('\u{feff}'),
+            asked,
+        ),
         asked,
     )
 }
 
+fn needs(request: &DeployRequest) -> Needs {
+    let (draft, asked) = draft(request);
+    draft.needs(asked, request.prune)
+}
+
+fn parse(request: &DeployRequest, state: &ClusterState) -> Result<Source, DeployError> {
+    let (draft, asked) = draft(request);
+    draft.parse(Asked {
+        cluster: Some(state),
+        ..asked
+    })
+}
+
 /// Returns whether a child accepted or refused the file within its limits. Dropping the future kills the child.
-async fn trial(program: &Path, request: &DeployRequest) -> io::Result<bool> {
+async fn trial(program: &Path, request: &DeployRequest, state: &ClusterState) -> io::Result<bool> {
     let mut command = Command::new(program);
     command.arg(COMMAND).kill_on_drop(true);
     command
@@ -98,11 +137,14 @@ async fn trial(program: &Path, request: &DeployRequest) -> io::Result<bool> {
     if let Some(mut input) = child.stdin.take() {
         // The exit status shows if the child did not get the request.
         let _ = input.write_all(&serde_json::to_vec(request)?).await;
+        if state.size() > 0 {
+            let _ = input.write_all(&serde_json::to_vec(state)?).await;
+        }
     }
     Ok(child.wait().await?.success())
 }
 
-/// The child. It limits itself, reads the request from standard input, and discards the result.
+/// The child. It limits itself, reads the request and any state from standard input, and discards the result.
 pub fn trial_main() -> io::Result<()> {
     for (resource, limit) in [
         (Resource::Data, MAX_MEMORY),
@@ -124,11 +166,16 @@ pub fn trial_main() -> io::Result<()> {
     }
     let mut input = Vec::new();
     io::stdin()
-        .take(2 * MAX_BODY as u64)
+        .take(2 * MAX_BODY as u64 + MAX_STATE)
         .read_to_end(&mut input)?;
-    let request: DeployRequest = serde_json::from_slice(&input)?;
+    let mut values = serde_json::Deserializer::from_slice(&input);
+    let request = DeployRequest::deserialize(&mut values)?;
+    let state = values.into_iter().next().transpose()?.unwrap_or_default();
     let thread = std::thread::Builder::new().stack_size(STACK);
-    let reading = thread.spawn(move || drop(parse(&request)))?;
+    let reading = thread.spawn(move || {
+        drop(needs(&request));
+        drop(parse(&request, &state));
+    })?;
     reading
         .join()
         .map_err(|_| io::Error::other("the reader failed"))
@@ -142,8 +189,10 @@ mod tests {
     #[tokio::test]
     async fn the_daemon_reads_only_a_file_that_its_child_has_survived() {
         let read = async |program: &str| {
-            let request = DeployRequest::new("command = ['true']");
-            let read = Reader::new(Some(program.into())).read(request).await;
+            let request = Arc::new(DeployRequest::new("command = ['true']"));
+            let reader = Reader::new(Some(program.into()));
+            reader.needs(&request).await.map_err(|error| error.code)?;
+            let read = reader.read(&request, ClusterState::default()).await;
             read.map(|source| source.unwrap().wanted.jobs.len())
                 .map_err(|error| error.code)
         };

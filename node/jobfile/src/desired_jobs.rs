@@ -1,8 +1,8 @@
 //! The jobs that a file defines, in submission order, with their dependencies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use starling_api::{JobRequest, Quantity};
+use starling_api::{JobRequest, Quantity, SourceFile};
 use starling_spec::After;
 
 /// A file's jobs.
@@ -24,6 +24,29 @@ pub struct DesiredJobs {
     pub apart: Vec<String>,
     /// The memory that reading the files has taken, in bytes.
     pub size: usize,
+    pub merged: Merged,
+}
+
+/// A project, and a name in it.
+pub type Name = (String, String);
+
+/// The result of merging manifests with those that their projects have stored.
+#[derive(Debug, Default)]
+pub struct Merged {
+    /// The files that each project stores next, without secret values.
+    pub sources: BTreeMap<String, Vec<SourceFile>>,
+    /// The jobs of stored workloads that another object of the command affects.
+    pub implied: BTreeSet<Name>,
+    /// The Service names and routes that the stored manifests gave each job.
+    pub known_names: BTreeMap<Name, BTreeSet<String>>,
+    /// The values of the Secrets in the files.
+    pub secret_values: BTreeMap<Name, Vec<u8>>,
+    /// For each secret name, the hidden texts that stand for its stored version, and that version.
+    pub hidden: BTreeMap<(Name, String), String>,
+    /// The TLS Secrets that routes name, and whose values are hidden.
+    pub hidden_certificates: BTreeSet<Name>,
+    /// The kinds and names of the stored objects that the files lack.
+    pub kept: Vec<String>,
 }
 
 /// Limits by resource name.
@@ -104,6 +127,13 @@ impl DesiredJob {
         let sidecars = self.job.sidecars.iter_mut();
         let sidecars = sidecars.filter_map(|step| builds.get(&step.name).zip(step.image.as_mut()));
         sidecars.chain(self.build.as_ref().zip(self.job.image.as_mut()))
+    }
+
+    pub fn key(&self) -> Name {
+        (
+            self.job.project.clone().unwrap_or_default(),
+            self.name().to_owned(),
+        )
     }
 
     /// Returns the job's name, or an empty string if it has none.

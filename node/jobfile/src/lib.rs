@@ -5,6 +5,7 @@
 #![doc(hidden)]
 
 mod budget;
+pub mod cluster_state;
 pub mod compose;
 pub mod desired_jobs;
 pub mod export;
@@ -12,6 +13,7 @@ mod file_error;
 pub mod job_file;
 pub mod kube;
 pub mod nearest;
+mod options;
 pub mod redact;
 mod reservation;
 pub mod text_file;

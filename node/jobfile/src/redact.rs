@@ -29,9 +29,23 @@ pub fn without_secrets(text: &str, budget: &Budget) -> Option<String> {
     if values.is_empty() {
         return Some(text.to_owned());
     }
+    let texts = documents.iter_mut().map(|document| {
+        // Anchors end with their document, and an equal value in another object is no secret.
+        if document.get("kind").is_none() || document.get("items").is_some() {
+            hide_copies(document, &values);
+        }
+        &*document
+    });
+    rewritten(texts, budget)
+}
+
+/// The text of documents. `None` if it exceeds the budget.
+pub(crate) fn rewritten<'a>(
+    documents: impl Iterator<Item = &'a Node>,
+    budget: &Budget,
+) -> Option<String> {
     let mut text = "# Comments were removed. Replace each [hidden] with its secret value before you apply this file.".to_owned();
-    for document in &mut documents {
-        hide_copies(document, &values);
+    for document in documents {
         text.push_str("\n---");
         write(document, 0, &mut text, budget);
     }

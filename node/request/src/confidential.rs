@@ -1,12 +1,14 @@
 //! The values of a job that only its deployers may see.
 
 use starling_api::{FileRequest, ItemSource, JobRequest};
+use starling_spec::options::PREFIX;
 
 /// Replaces such a value.
 pub const HIDDEN: &str = "(hidden)";
 
 /// Removes the values that can be confidential from a job. A hash would let a deployer download the file.
 pub fn hide_values(job: &mut JobRequest) {
+    let shared = crate::middlewares::shared_labels(&job.labels);
     let mut values = vec![&mut job.env, &mut job.labels];
     let mut files = vec![&mut job.files];
     for step in job.init_steps.iter_mut().chain(&mut job.sidecars) {
@@ -34,6 +36,12 @@ pub fn hide_values(job: &mut JobRequest) {
             HIDDEN.clone_into(&mut content.hash);
         }
     }
+    // A hidden option would make the job invalid.
+    job.labels.retain(|key, _| !key.starts_with(PREFIX));
+    for step in job.steps_mut() {
+        step.labels.retain(|key, _| !key.starts_with(PREFIX));
+    }
+    job.labels.extend(shared);
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use starling_api::{ApiError, HealthRequest, PullPolicy, Quantity, RuntimeRequest};
+use starling_spec::options::ContainerOptions;
 use starling_spec::{Container, HealthCheck, Pull, ResolvedImage, Runtime};
 
 use crate::{SharedFields, engine, from_spec_error, health, parse};
@@ -71,6 +72,10 @@ pub(crate) fn from_request(
         engine,
     } = fields;
     let volumes = shared.volumes.iter().map(|text| text.parse());
+    let is_delayed = ContainerOptions::parse(&labels)
+        .map_err(from_spec_error)?
+        .checks
+        .is_some();
     let container = Container {
         image: image.unwrap_or_default(),
         pull: match pull {
@@ -86,7 +91,7 @@ pub(crate) fn from_request(
         pids: shared.pids,
         volumes: volumes.collect::<Result<_, _>>().map_err(from_spec_error)?,
         ports: parse::ports(&shared.ports)?,
-        health: engine_check(&mut shared.health)?,
+        health: engine_check(&mut shared.health, is_delayed)?,
         runtime: Runtime {
             labels,
             cap_add,
@@ -113,10 +118,14 @@ pub(crate) fn from_request(
 }
 
 /// Takes the health check out of the request if the container runtime runs it: a command, or the image's check. The
-/// daemon probes ports itself.
-fn engine_check(check: &mut Option<HealthRequest>) -> Result<Option<HealthCheck>, ApiError> {
-    let probes_port = |health: &HealthRequest| health.port.is_some();
-    if check.as_ref().is_some_and(probes_port) {
+/// daemon probes ports itself, and runs a command that `is_delayed`.
+fn engine_check(
+    check: &mut Option<HealthRequest>,
+    is_delayed: bool,
+) -> Result<Option<HealthCheck>, ApiError> {
+    let is_own =
+        |health: &HealthRequest| health.port.is_some() || (is_delayed && health.test.len() > 1);
+    if check.as_ref().is_some_and(is_own) {
         // Disable the image's check, which could contradict the port probe.
         return Ok(Some(HealthCheck {
             test: vec!["NONE".to_owned()],

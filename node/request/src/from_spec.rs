@@ -4,6 +4,7 @@ use starling_api::{
     JobRequest, MetricRequest, PartitionPolicy, Quantity, ReconcilePolicy, RestartPolicy, RunsOn,
 };
 use starling_spec::job::{Partition, Reconcile};
+use starling_spec::options::ContainerOptions;
 use starling_spec::sizing::{AUTO_CPU, AUTO_MEMORY};
 use starling_spec::{JobSpec, Metric, Restart};
 
@@ -136,7 +137,7 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
         entrypoint,
         read_only,
         fs_group,
-        labels,
+        mut labels,
         cap_add,
         cap_drop,
         no_new_privileges,
@@ -158,6 +159,9 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
         .as_deref()
         .map(|container| container::into_request(container, &mut shared))
         .unwrap_or_default();
+    if sharing.set.is_some() && container.is_some() {
+        ContainerOptions::edit(&mut labels, |it| it.set.clone_from(&sharing.set));
+    }
     let vm = vm.as_deref().map(|vm| vm::into_request(vm, &mut shared));
     let mut policies = volume_copies.clone();
     copies::into_request(

@@ -16,6 +16,8 @@ mod from_spec;
 mod group;
 mod health;
 mod items;
+#[doc(hidden)]
+pub mod middlewares;
 mod parse;
 mod pipeline;
 mod project;

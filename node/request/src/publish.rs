@@ -13,7 +13,7 @@ pub(crate) fn from_request(names: &[String]) -> Result<Vec<Publish>, ApiError> {
 
 /// Sets omitted ports to the readiness port, or else to the job's only TCP port. With a dynamic port, they mean that.
 pub(crate) fn fill_in(spec: &mut JobSpec) {
-    if spec.expose.contains(&0) {
+    if spec.expose.contains(&0) || spec.uses_image_port() {
         return;
     }
     let checked = spec.ready.as_ref().map(|ready| ready.port);

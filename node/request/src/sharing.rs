@@ -6,6 +6,7 @@ use starling_api::{ApiError, JobPriority, Quantity, Reservation};
 use starling_placement::Priority;
 use starling_placement::items::WHOLE;
 use starling_spec::job::DEFAULT_CPU;
+use starling_spec::options::ContainerOptions;
 use starling_spec::{JobSpec, Sharing};
 
 /// The request fields by which a job shares the cluster with others.
@@ -56,6 +57,9 @@ pub(crate) fn apply(fields: SharingFields, spec: &mut JobSpec) -> Result<(), Api
     sharing.near = near;
     sharing.apart = apart;
     sharing.max_unavailable = max_unavailable;
+    if let Some(container) = &mut spec.container {
+        sharing.set = ContainerOptions::edit(&mut container.runtime.labels, |it| it.set.take());
+    }
     Ok(())
 }
 

@@ -25,6 +25,12 @@ pub fn udp_ports(pid: u32) -> Option<BTreeSet<u16>> {
     Some(ports)
 }
 
+/// The ports that [`udp_ports`] excludes.
+#[doc(hidden)]
+pub fn ephemeral_udp_ports(pid: u32) -> Option<BTreeSet<u16>> {
+    Some(read(pid, "udp", UNCONNECTED)?.split_off(&FIRST_EPHEMERAL_PORT))
+}
+
 fn read(pid: u32, protocol: &str, state: &str) -> Option<BTreeSet<u16>> {
     let text = fs::read_to_string(format!("/proc/{pid}/net/{protocol}")).ok()?;
     let mut ports = parse(&text, state);

@@ -11,6 +11,12 @@ use crate::error::SpecError;
 
 /// The DNS domain of Kubernetes Services.
 pub const CLUSTER_DOMAIN: &str = "cluster.local";
+/// The suffix of an alias which states that a headless Service also lists the tasks that are not ready.
+#[doc(hidden)]
+pub const UNREADY_MARK: &str = ".unready";
+/// Stands between the name of a port and that of its headless Service, in an alias that has the port's number.
+#[doc(hidden)]
+pub const PORT_MARK: &str = ".port.";
 /// The network that the pods of all projects share, unless their project is isolated.
 #[doc(hidden)]
 pub const POD_NETWORK: &str = "kubernetes";

@@ -76,7 +76,11 @@ impl HealthCheck {
     /// Validates a health check that the node's daemon runs for the tasks of `spec`.
     pub(crate) fn check_for(&self, spec: &JobSpec) -> Result<(), SpecError> {
         self.check()?;
-        let is_container = spec.container.is_some();
+        // Otherwise the container runtime runs the test.
+        let is_container = spec
+            .container
+            .as_ref()
+            .is_some_and(|it| it.options().checks.is_none());
         let has_port = self.port != 0 || (self.test.is_empty() && spec.has_dynamic_port());
         if !has_port && (self.test.len() < 2 || is_container || spec.vm.is_some()) {
             return Err(SpecError::new(

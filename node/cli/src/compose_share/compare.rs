@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use serde_json::{Value, json};
 
 /// Service keys that Compose has resolved, or that `docs/compose.md` lists as harmless.
-const NOT_COMPARED: [&str; 13] = [
+const NOT_COMPARED: [&str; 12] = [
     "profiles",
     "env_file",
     "label_file",
@@ -18,7 +18,6 @@ const NOT_COMPARED: [&str; 13] = [
     "attach",
     "logging",
     "develop",
-    "expose",
     "mem_swappiness",
     "deploy/endpoint_mode",
     "deploy/rollback_config",
@@ -28,8 +27,8 @@ const NOT_COMPARED: [&str; 13] = [
 
 /// Service keys and the job fields that have the same value.
 #[rustfmt::skip]
-const SAME: [(&str, &str); 17] = [
-    ("user", "user"), ("working_dir", "dir"), ("read_only", "read_only"), ("init", "init"), ("labels", "labels"),
+const SAME: [(&str, &str); 16] = [
+    ("user", "user"), ("working_dir", "dir"), ("read_only", "read_only"), ("init", "init"),
     ("cap_add", "cap_add"), ("cap_drop", "cap_drop"), ("privileged", "privileged"), ("group_add", "groups"),
     ("stop_signal", "stop_signal"), ("shm_size", "shm_size"), ("tty", "engine/tty"), ("stdin_open", "engine/stdin_open"),
     ("cpu_shares", "engine/cpu_shares"), ("ipc", "engine/ipc"), ("runtime", "engine/runtime"),
@@ -156,6 +155,7 @@ impl<'a> Comparison<'a> {
         for (key, field) in SAME {
             self.expect(job, field, self.get(key));
         }
+        self.labels(job);
         let built = json!(format!("{}-{}", text(&self.model["name"]), self.name).to_lowercase());
         self.expect(
             job,
@@ -212,6 +212,40 @@ impl<'a> Comparison<'a> {
                 &format!("health/{key}"),
                 &json!(millis(&job["health"][key])),
                 &json!(expected),
+            );
+        }
+    }
+
+    /// Compares the labels, and the keys that become options among them.
+    fn labels(&self, job: &Value) {
+        let own = entries(&job["labels"]).filter(|it| !it.0.starts_with("starling/"));
+        self.same_set(
+            "labels",
+            assignments(own),
+            assignments(entries(self.get("labels"))),
+        );
+        let option = |name: &str| {
+            serde_json::from_str(&text(&job["labels"][format!("starling/{name}")]))
+                .unwrap_or(Value::Null)
+        };
+        self.equal("domainname", &option("domain"), self.get("domainname"));
+        let exposed = texts(self.get("expose")).flat_map(|it| {
+            let (ports, protocol) = it.split_once('/').unwrap_or((&it, "tcp"));
+            let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
+            let ports = first.parse::<u16>().unwrap_or(0)..=last.parse().unwrap_or(0);
+            Vec::from_iter(ports.map(|port| format!("{port}/{protocol}")))
+        });
+        self.same_set("expose", texts(&option("expose")), exposed);
+        for key in ["post_start", "pre_stop"] {
+            let actual: Value = list(&option(key))
+                .map(|it| it["run"]["command"].clone())
+                .collect();
+            self.equal(
+                key,
+                &actual,
+                &list(self.get(key))
+                    .map(|it| it["command"].clone())
+                    .collect(),
             );
         }
     }

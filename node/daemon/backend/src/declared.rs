@@ -166,6 +166,7 @@ impl Cluster {
             author,
             source,
             restores,
+            merges,
             ..
         } = change;
         let apply = Apply {
@@ -180,7 +181,10 @@ impl Cluster {
             }),
         };
         let specs = apply.jobs.clone();
+        // The second check finds a command that another node has accepted at the same moment.
+        self.check_base(&project, merges, source).await?;
         self.write(Change::Apply(apply)).await?;
+        self.check_base(&project, merges, source).await?;
         let with_files = prepared
             .iter()
             .filter(|it| !it.is_running && it.spec.contents().next().is_some());
@@ -207,6 +211,30 @@ impl Cluster {
             );
         }
         Ok(view)
+    }
+
+    /// Fails if a revision after `base` has another source. One of the two sources would lack the other's objects.
+    async fn check_base(
+        &self,
+        project: &str,
+        base: Option<u64>,
+        source: Option<Digest>,
+    ) -> Result<(), ApiError> {
+        let (Some(base), project) = (base, project.to_owned()) else {
+            return Ok(());
+        };
+        let has_other = move |engine: &Engine| {
+            let mut revisions = engine.declarations().revisions(&project);
+            revisions.any(|(_, it)| it.stamp.at.as_millis() > base && it.source != source)
+        };
+        if self.local.read(has_other).await? {
+            let error = ApiError::new(
+                codes::BUSY,
+                "another command has changed the project's manifests meanwhile",
+            );
+            return Err(error.with_remedy("run this one again"));
+        }
+        Ok(())
     }
 
     async fn prepare(

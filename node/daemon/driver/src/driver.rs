@@ -17,7 +17,8 @@ use starling_engine::{
     TaskEvent, VolumeEvent,
 };
 use starling_exec::{
-    ExecEvent, ExecEvents, Executor as _, Executors, Launch, Project, ProjectLimits, TaskLimits,
+    ExecEvent, ExecEvents, Executor as _, Executors, HostIdentity, Launch, Project, ProjectLimits,
+    TaskLimits, identify,
 };
 use starling_local::clock::Clock;
 use starling_local::handle::{EventLog, Request};
@@ -632,6 +633,19 @@ impl Driver {
         limits: &mut Option<BTreeMap<u32, ProjectLimits>>,
     ) -> Result<(), String> {
         let engine = &self.parts.engine;
+        if launch.container.is_some() {
+            let me = engine.gossip().me();
+            let address = views::address(engine, &me).unwrap_or_else(|| "127.0.0.1".to_owned());
+            identify(
+                launch,
+                spec,
+                HostIdentity {
+                    name: &self.name,
+                    id: &me.to_string(),
+                    address: &address,
+                },
+            );
+        }
         let user = engine.roster().project_user(&spec.project);
         let services = self
             .parts

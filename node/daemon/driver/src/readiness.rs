@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use starling_engine::Engine;
-use starling_exec::{ExecEvent, Executor as _, Executors};
+use starling_exec::{ExecEvent, Executor as _, Executors, ReadyFilter};
 use starling_local::handle::Handle;
 use starling_services::task_port::Port;
+use starling_wire::options::{Checks, ContainerOptions};
 use starling_wire::{Epoch, Health, HealthCheck, JobSpec, Outcome, Readiness, TaskId, Transport};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
@@ -24,8 +25,6 @@ const MIN_STARTUP_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum number of checks, and of concurrent probes.
 const MAX_TASKS: usize = 1_024;
 const MAX_CONCURRENT: usize = 16;
-/// Number of consecutive failures after which a ready task becomes unready.
-const FAILURES: u32 = 3;
 /// Maximum size of a response body in bytes.
 const MAX_RESPONSE: usize = 1 << 20;
 
@@ -162,11 +161,20 @@ struct ProbeTarget {
     is_group: bool,
     /// Whether the job has a readiness check of its own.
     has_ready: bool,
+    /// Whether the checks wait for the container's hooks and startup check.
+    is_delayed: bool,
+    /// With these, a container counts as healthy until its health check fails.
+    checks: Option<Checks>,
 }
 
 impl ProbeTarget {
     fn new(spec: &JobSpec, port: u16, path: &str, command: Vec<String>) -> Self {
+        let options = spec.container.as_deref().map(|it| it.options());
         Self {
+            is_delayed: options
+                .as_ref()
+                .is_some_and(ContainerOptions::delays_checks),
+            checks: options.and_then(|it| it.checks),
             port: Port::of(spec, port, Transport::Tcp),
             path: path.to_owned(),
             is_urgent: spec.sizing.sleep_after_ms.is_some() || spec.sizing.count.is_some(),
@@ -202,12 +210,13 @@ impl Probe {
     async fn watch_readiness(self, ready: Readiness, events: mpsc::Sender<ExecEvent>) {
         let pause = Duration::from_millis(ready.interval_ms.into());
         let within = Duration::from_millis(ready.timeout_ms.into());
-        let (mut reported, mut failures) = (None, 0);
+        let checks = self.target.checks.clone().unwrap_or_default();
+        let (mut reported, mut filter) = (None, ReadyFilter::new(&checks));
         let mut awaited_since = self.target.is_urgent.then(Instant::now);
         loop {
-            let answers = self.is_ready(within).await;
-            failures = if answers { 0 } else { failures + 1 };
-            let ready = answers || (reported == Some(true) && failures < FAILURES);
+            let delay = self.remaining_delay(checks.ready_delay_ms);
+            let ready = filter.record(delay.is_zero() && self.is_ready(within).await);
+            let pause = if delay.is_zero() { pause } else { delay };
             if reported.replace(ready) != Some(ready) {
                 let (task, epoch) = self.key;
                 let event = ExecEvent::Ready { task, epoch, ready };
@@ -218,6 +227,21 @@ impl Probe {
             awaited_since = awaited_since.filter(|_| !ready);
             let early = awaited_since.map(startup_interval);
             sleep(early.map_or(pause, |early| early.min(pause))).await;
+        }
+    }
+
+    /// The time until the first check, or until that is known.
+    fn remaining_delay(&self, delay_ms: u32) -> Duration {
+        if !self.target.is_delayed {
+            return Duration::ZERO;
+        }
+        let remaining = self.executors.remaining_delay(self.key, delay_ms);
+        remaining.unwrap_or_else(|| Duration::from_millis(GROUP_INTERVAL_MS.into()))
+    }
+
+    async fn await_delay(&self, delay_ms: u32) {
+        while let Some(delay) = Some(self.remaining_delay(delay_ms)).filter(|it| !it.is_zero()) {
+            sleep(delay).await;
         }
     }
 
@@ -258,8 +282,17 @@ impl Probe {
         while self.target.is_group && !self.executors.has_started_main(self.key) {
             sleep(Duration::from_millis(GROUP_INTERVAL_MS.into())).await;
         }
+        if self.target.is_delayed {
+            self.await_delay(0).await;
+            let checks = self.target.checks.as_ref();
+            reported = checks.map_or(Health::Starting, |_| Health::Healthy);
+            report(reported).await;
+            self.await_delay(checks.map_or(0, |it| it.health_delay_ms))
+                .await;
+        }
         let starts_until = Instant::now() + Duration::from_millis(check.start_period_ms.into());
-        let mut awaited_since = self.target.is_urgent.then(Instant::now);
+        let mut awaited_since =
+            (self.target.is_urgent && reported == Health::Starting).then(Instant::now);
         loop {
             let starts = reported == Health::Starting && Instant::now() < starts_until;
             let interval = match starts {

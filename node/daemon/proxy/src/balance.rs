@@ -20,9 +20,9 @@ pub(crate) enum Location {
 /// The tasks that a connection tries first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Prefer {
-    /// Those on this node, and then those at its site.
-    Node,
-    /// Those at this node's site.
+    /// Those at this node's site, so that sequential connections reach all of them.
+    WholeSite,
+    /// Those at this node's site. Of two equally busy ones, that on this node.
     Site,
     /// Those at other sites, because this site has failed to serve the request.
     OtherSites,
@@ -32,7 +32,7 @@ impl Prefer {
     /// Tasks of a lower rank are tried first.
     pub(crate) const fn rank(self, location: Location) -> u8 {
         match (self, location) {
-            (Self::Node, Location::Node) | (Self::OtherSites, Location::OtherSite) => 0,
+            (Self::OtherSites, Location::OtherSite) => 0,
             (_, Location::Node | Location::Site) => 1,
             (_, Location::OtherSite) => 2,
             (_, Location::Silent) => 3,
@@ -76,6 +76,7 @@ impl<T> Attempts<T> {
 pub(crate) struct Candidate {
     /// Its CPU in millicores; 0 if its job does not balance by size.
     pub(crate) size: u32,
+    /// Whether it wins a tie.
     pub(crate) is_local: bool,
 }
 
@@ -140,7 +141,7 @@ mod tests {
     fn preferred_tasks_are_tried_before_all_others() {
         use Location::{Node, OtherSite, Site};
         let tasks = [OtherSite, Site, Node];
-        assert_eq!(order(Prefer::Node, &tasks), [Node, Site, OtherSite]);
+        assert_eq!(order(Prefer::WholeSite, &tasks), [Site, Node, OtherSite]);
         assert_eq!(order(Prefer::Site, &tasks), [Site, Node, OtherSite]);
         let tasks = [Site, OtherSite];
         assert_eq!(order(Prefer::OtherSites, &tasks), [OtherSite, Site]);

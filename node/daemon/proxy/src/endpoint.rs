@@ -320,8 +320,16 @@ pub struct ServiceQuery {
     pub service: Service,
     /// Selects only the task with this index.
     pub index: Option<u32>,
-    /// Prefers tasks on this node to less busy ones elsewhere.
-    pub local_first: bool,
+    /// Whether the name stands for container addresses: connections are spread over all nodes, and reach unready
+    /// tasks if there are no others.
+    #[serde(rename = "local_first")]
+    pub is_plain: bool,
+    /// Selects only the tasks of this project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// Selects only the tasks of the job with this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<String>,
 }
 
 impl From<Service> for ServiceQuery {
@@ -329,7 +337,9 @@ impl From<Service> for ServiceQuery {
         Self {
             service,
             index: None,
-            local_first: false,
+            is_plain: false,
+            project: None,
+            job: None,
         }
     }
 }
@@ -348,7 +358,7 @@ impl ServiceQuery {
     /// Whether a connection may go to this task before it is ready, if no other task is. Peers may have to reach each
     /// other in order to become ready.
     pub fn accepts_unready(&self, endpoint: &Endpoint) -> bool {
-        let is_direct = self.local_first || self.index.is_some();
+        let is_direct = self.is_plain || self.index.is_some();
         is_direct && self.maps(endpoint).any(|map| map.is_none())
     }
 
@@ -378,6 +388,11 @@ impl ServiceQuery {
     }
 
     fn is_for(&self, endpoint: &Endpoint) -> bool {
+        let differs =
+            |wanted: &Option<String>, own: &str| wanted.as_ref().is_some_and(|it| it != own);
+        if differs(&self.project, &endpoint.project) || differs(&self.job, &endpoint.name) {
+            return false;
+        }
         match &self.service {
             Service::Job { project, name } => {
                 endpoint.project == *project && endpoint.name == *name
@@ -403,10 +418,16 @@ impl ServiceQuery {
 
 impl fmt::Display for ServiceQuery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.index {
-            Some(index) => write!(f, "task {index} of {}", self.service),
-            None => self.service.fmt(f),
+        if let Some(index) = self.index {
+            write!(f, "task {index} of ")?;
         }
+        if let Some(job) = &self.job {
+            write!(f, "{job} of ")?;
+        }
+        self.service.fmt(f)?;
+        self.project
+            .iter()
+            .try_for_each(|project| write!(f, " of project {project}"))
     }
 }
 
@@ -473,7 +494,7 @@ pub(crate) mod tests {
         };
         let (network, name) = ("shop".into(), "web".into());
         let query = ServiceQuery {
-            local_first: true,
+            is_plain: true,
             ..Service::Alias { network, name }.into()
         };
         (query, task)
@@ -505,7 +526,7 @@ pub(crate) mod tests {
         let (mut query, task) = aliased(&["web"]);
         assert!(query.accepts_unready(&task));
         assert!(!query.accepts_unready(&aliased(&["web:80=80"]).1));
-        query.local_first = false;
+        query.is_plain = false;
         assert!(!query.accepts_unready(&task));
         query.index = Some(0);
         assert!(query.accepts_unready(&task));

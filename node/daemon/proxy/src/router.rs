@@ -101,8 +101,8 @@ impl Router {
         timeout: Duration,
     ) -> io::Result<Connection<W>> {
         let mut wait = Wait::new(self, timeout);
-        let prefer = match query.local_first {
-            true => Prefer::Node,
+        let prefer = match query.is_plain {
+            true => Prefer::WholeSite,
             false => Prefer::Site,
         };
         loop {
@@ -148,7 +148,7 @@ impl Router {
     ) -> io::Result<Connection<W>> {
         let (since, mut problem) = (Instant::now(), None);
         let mut attempts = Attempts::new(ready, |(it, _)| prefer.rank(self.location(it.node)));
-        while let Some((located, port)) = attempts.take(|ready| self.choose(ready)) {
+        while let Some((located, port)) = attempts.take(|ready| self.choose(ready, prefer)) {
             let (endpoint, key) = (&located.endpoint, located.endpoint.key());
             let counted = self.meters.open(&located, purpose);
             let opened = match reuse((key.0, key.1, port)) {
@@ -204,13 +204,13 @@ impl Router {
     }
 
     /// The index of the less busy of two random tasks.
-    fn choose(&self, ready: &[Target]) -> Option<usize> {
+    fn choose(&self, ready: &[Target], prefer: Prefer) -> Option<usize> {
         if ready.len() == 1 {
             return Some(0);
         }
         let tasks = ready.iter().map(|(located, _)| Candidate {
             size: located.endpoint.size(),
-            is_local: located.node == self.me,
+            is_local: located.node == self.me && prefer != Prefer::WholeSite,
         });
         let open = |at: usize| self.meters.open_to(ready[at].0.endpoint.key());
         choose(&tasks.collect::<Vec<_>>(), open, &mut rand::rng())

@@ -81,7 +81,7 @@ impl View {
     }
 
     /// The containers that are not ready.
-    pub(crate) fn unready(&self) -> &[Arc<LocatedEndpoint>] {
+    pub fn unready(&self) -> &[Arc<LocatedEndpoint>] {
         &self.index().unready
     }
 
@@ -93,6 +93,17 @@ impl View {
     pub fn sleepers(&self, filter: impl Fn(&Sleeper) -> bool) -> Vec<Sleeper> {
         let sleepers = self.reports.values().flat_map(|it| &it.sleepers);
         sleepers.filter(|it| filter(it)).cloned().collect()
+    }
+
+    /// Whether a connection to a TCP port of a service would reach a task or wake one.
+    pub fn serves(&self, query: &ServiceQuery, port: u16) -> bool {
+        let unready = self
+            .unready()
+            .iter()
+            .filter(|it| query.accepts_unready(&it.endpoint));
+        let mut tasks = self.ready().iter().chain(unready).map(|it| &it.endpoint);
+        tasks.any(|it| query.matches(it) && query.task_port(it, Transport::Tcp, port).is_some())
+            || !self.sleepers(|it| query.wakes(it)).is_empty()
     }
 
     /// The ports of a service's tasks; `None` if it has no ready task, no container and no `sleep_after`.

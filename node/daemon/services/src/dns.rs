@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
-use hickory_proto::rr::rdata::{A, SOA, SRV};
+use hickory_proto::rr::rdata::{A, PTR, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use starling_wire::Transport;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -19,8 +19,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::descriptors::Registered;
+use crate::names::ZONE;
 use crate::namespace::Namespace;
-use crate::networks::ZONE;
 use crate::resolv_conf;
 
 const PORT: u16 = 53;
@@ -42,8 +42,9 @@ const NEXT_UPSTREAM_DELAY: Duration = Duration::from_secs(1);
 /// The result of a local lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Lookup {
-    /// The address of the name.
-    Address(Ipv4Addr),
+    Addresses(Vec<Ipv4Addr>),
+    /// The name of an address.
+    Name(String),
     /// The port and DNS name of each task of a service.
     Tasks(Vec<(u16, String)>),
     /// The name exists, but has no record of the requested type.
@@ -215,7 +216,17 @@ fn local_response(message: &Message, query: &Query, lookup: Lookup) -> Message {
         return reply(message, ResponseCode::BADVERS);
     }
     let (code, records) = match lookup {
-        Lookup::Address(address) => (ResponseCode::NoError, vec![RData::A(A(address))]),
+        Lookup::Addresses(all) => (
+            ResponseCode::NoError,
+            all.into_iter().map(|it| RData::A(A(it))).collect(),
+        ),
+        Lookup::Name(name) => {
+            let name = Name::from_ascii(format!("{name}."));
+            (
+                ResponseCode::NoError,
+                name.into_iter().map(|it| RData::PTR(PTR(it))).collect(),
+            )
+        }
         Lookup::Tasks(tasks) => {
             let records = tasks.into_iter().filter_map(|(port, name)| {
                 let target = Name::from_ascii(format!("{name}.")).ok()?;
@@ -359,7 +370,7 @@ mod tests {
     impl Names for Two {
         async fn look_up(&self, name: &str, kind: RecordType, _: IpAddr) -> Option<Lookup> {
             match (name, kind) {
-                ("db", RecordType::A) => Some(Lookup::Address(Ipv4Addr::new(10, 0, 0, 9))),
+                ("db", RecordType::A) => Some(Lookup::Addresses(vec![Ipv4Addr::new(10, 0, 0, 9)])),
                 ("db", RecordType::SRV) => {
                     Some(Lookup::Tasks(vec![(5432, "0.db.internal".into())]))
                 }

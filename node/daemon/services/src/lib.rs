@@ -30,10 +30,12 @@ mod dns;
 mod local;
 mod machine;
 mod members;
+mod names;
 mod namespace;
 mod networks;
 mod processes;
 mod proxies;
+mod refusal;
 mod resolv_conf;
 mod routes;
 #[cfg(test)]

@@ -5,19 +5,21 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use starling_engine::{Engine, JobState, TaskState};
 use starling_exec::{IsolatedTasks, TaskNetwork, shared_networks};
 use starling_peer::caller::Caller;
 use starling_proxy::open_datagrams;
 use starling_proxy::protocol::TaskAddress;
+use starling_wire::runtime::{Alias, POD_NETWORK};
 use starling_wire::{JobId, JobSpec, Transport};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::directory::Directory;
-use crate::endpoint::{Endpoint, EndpointSet, Key, Metering, ServiceQuery, Sleeper};
+use crate::endpoint::{Endpoint, EndpointSet, Key, Metering, Sleeper};
+use crate::names::{Client, is_in_cluster};
 use crate::routes::{self, CLOSED_PORT};
 use crate::seen_ports::SeenPorts;
 use crate::task_port::{self, Port};
@@ -40,7 +42,11 @@ pub(crate) struct Ready {
     pub(crate) report: Arc<EndpointSet>,
     /// How to reach each port of each task.
     routes: BTreeMap<Key, BTreeMap<PortId, Port>>,
+    services: ProjectServices,
 }
+
+/// The names of the Kubernetes Services that each project with a task on this node has declared, also if they are stopped.
+type ProjectServices = BTreeMap<String, BTreeSet<String>>;
 
 /// The ports at which a container was found to listen.
 struct Scan {
@@ -129,8 +135,14 @@ impl LocalEndpoints {
                 continue;
             }
             let mut others = None;
-            let read = |engine: &Engine| (read_tasks(engine), read_owned(engine));
-            if let Ok((running, mut owned)) = engine.read(read).await {
+            let read = |engine: &Engine| {
+                (
+                    read_tasks(engine),
+                    read_owned(engine),
+                    read_services(engine),
+                )
+            };
+            if let Ok((running, mut owned, services)) = engine.read(read).await {
                 let containers = owned
                     .sleepers
                     .iter()
@@ -143,7 +155,10 @@ impl LocalEndpoints {
                     tasks = directory.endpoints(|task| jobs.contains(&task.task.job));
                 }
                 seen.complete(&mut owned.sleepers, &tasks);
-                let ready = self.complete(running, owned, &mut ports).await;
+                let ready = Ready {
+                    services,
+                    ..self.complete(running, owned, &mut ports).await
+                };
                 self.forget_addresses(&ready);
                 directory.confirm(directory.me(), &ready.report);
                 directory.set_endpoints_of(directory.me(), Some(Arc::clone(&ready.report)));
@@ -235,6 +250,7 @@ impl LocalEndpoints {
         Ready {
             report: Arc::new(report),
             routes,
+            services: ProjectServices::new(),
         }
     }
 
@@ -259,38 +275,44 @@ impl LocalEndpoints {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether `client` is the address of one of a service's containers on this node, and the name has no port map.
-    pub(crate) async fn is_task_of(&self, query: &ServiceQuery, client: IpAddr) -> bool {
-        let Some(ready) = self.ready() else {
-            return false;
-        };
+    /// The container of this node that has an address in a network.
+    pub(crate) async fn client_at(&self, network: &str, address: IpAddr) -> Option<Client> {
+        let ready = self.ready()?;
         let all = ready.report.endpoints.iter().chain(&ready.report.unready);
-        let containers = all.filter(|endpoint| !endpoint.networks.is_empty());
-        let is_wanted = |key: Key| {
-            let mut containers = containers.clone();
-            containers.any(|endpoint| {
-                endpoint.key() == key && query.matches(endpoint) && !query.has_port_map(endpoint)
-            })
-        };
+        let containers = all.filter(|endpoint| endpoint.networks.contains_key(network));
         let identify = || {
             let known = self.own_addresses();
-            let mut known = known.iter();
-            known.find_map(|(key, addresses)| addresses.contains(&client).then_some(*key))
+            containers.clone().find(|it| {
+                known
+                    .get(&it.key())
+                    .is_some_and(|own| own.contains(&address))
+            })
         };
-        let keys = || containers.clone().map(Endpoint::key);
-        if identify().is_none() && keys().any(is_wanted) {
-            let unknown = keys().filter(|key| !self.own_addresses().contains_key(key));
+        if identify().is_none() {
+            let unknown = containers
+                .clone()
+                .map(Endpoint::key)
+                .filter(|key| !self.own_addresses().contains_key(key));
             let inspect = unknown.map(async |key| {
                 let addresses = self.network.containers.addresses_of(key).await;
                 if !addresses.is_empty() {
                     self.own_addresses().insert(key, addresses);
                 }
             });
-            let inspect = join_all(inspect.collect::<Vec<_>>());
+            let mut inspect: FuturesUnordered<_> = inspect.collect();
             // The container runtime does not respond for a container while it starts it.
-            let _ = timeout(INSPECT_TIMEOUT, inspect).await;
+            let _ = timeout(INSPECT_TIMEOUT, async {
+                while inspect.next().await.is_some() && identify().is_none() {}
+            })
+            .await;
         }
-        identify().is_some_and(is_wanted)
+        let endpoint = identify()?.clone();
+        let services = ready
+            .services
+            .get(&endpoint.project)
+            .cloned()
+            .unwrap_or_default();
+        Some(Client { endpoint, services })
     }
 
     /// Connects to a TCP port of a ready task. The error is a message for users.
@@ -420,6 +442,35 @@ fn read_tasks(engine: &Engine) -> Vec<Running> {
         })
     });
     running.collect()
+}
+
+fn read_services(engine: &Engine) -> ProjectServices {
+    let is_pod = |spec: &&JobSpec| {
+        spec.container
+            .iter()
+            .flat_map(|it| it.runtime.networks.keys())
+            .any(|it| it == POD_NETWORK)
+    };
+    let pods = engine
+        .hosted()
+        .filter_map(|hosted| hosted.spec)
+        .filter(is_pod);
+    let (projects, table): (BTreeSet<&str>, _) = (
+        pods.map(|spec| &*spec.project).collect(),
+        engine.declarations(),
+    );
+    let names_in = |project| {
+        let services = table.services(Some(project));
+        let containers =
+            services.filter_map(|it| table.definition(it.definition.value)?.container.as_deref());
+        let aliases = containers.flat_map(|it| it.runtime.aliases().into_values().flatten());
+        let names = aliases.filter_map(|text| Some(Alias::parse(&text)?.name.to_ascii_lowercase()));
+        names.filter(|name| is_in_cluster(name)).collect()
+    };
+    projects
+        .into_iter()
+        .map(|project| (project.to_owned(), names_in(project)))
+        .collect()
 }
 
 /// The part of the report that concerns the jobs that this node owns.

@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 use crate::dns::{self, Lookup, Names};
 use crate::endpoint::{Service, ServiceQuery};
+use crate::names::{ZONE, of_task, records, strip_port};
 use crate::namespace::Namespace;
-use crate::networks::{ZONE, of_task, records, strip_port};
 use crate::proxies::{Proxies, Subnet};
 use crate::resolv_conf;
 use crate::segment::Segment;

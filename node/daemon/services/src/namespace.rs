@@ -167,6 +167,13 @@ impl Namespace {
         self.descriptors
             .listener(Label::Listener(inode, transport, at), bind)
     }
+
+    /// Whether this daemon or an earlier one has opened such a listener.
+    pub(crate) fn has_listener(&self, transport: Transport, at: SocketAddrV4) -> bool {
+        let label =
+            rustix::fs::fstat(&self.file).map(|it| Label::Listener(it.st_ino, transport, at));
+        label.is_ok_and(|label| self.descriptors.get(label).is_some())
+    }
 }
 
 /// Removes earlier namespaces from a bridge. A socket that is still closing keeps its namespace alive after the daemon has

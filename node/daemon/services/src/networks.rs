@@ -13,24 +13,22 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
+use rand::seq::SliceRandom as _;
 use starling_exec::{Executors, Resolvers, SharedNetwork};
-use starling_wire::Transport;
-use starling_wire::runtime::{Alias, CLUSTER_DOMAIN};
+use starling_wire::runtime::Alias;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::LocatedEndpoint;
 use crate::assignments::Target;
 use crate::dns::{self, Lookup, Names};
-use crate::endpoint::{Service, ServiceQuery};
+use crate::endpoint::ServiceQuery;
+use crate::names::{Client, Meaning, Scope, is_local, plain, reversed_address};
 use crate::namespace::{Namespace, bridge_of, remove_unused_bridge};
 use crate::proxies::{Proxies, Subnet};
 use crate::resolv_conf;
 use crate::segment::Segment;
 
-/// An optional suffix of service names that no other resolver knows.
-pub(crate) const ZONE: &str = ".internal";
 const NO_BRIDGE: &str = "its bridge is not on this machine; the container runtime may be rootless or run in a virtual machine";
 /// The first and the longest interval between two checks of the networks in use. The first ones are short because clients
 /// wait for a restarted daemon.
@@ -295,10 +293,17 @@ impl Networks {
         Ok(())
     }
 
-    /// The networks to search for a query in `network`: that one, and the others that its containers are attached to.
-    async fn search_list(&self, network: &str) -> Vec<(String, Arc<Segment>)> {
+    /// The networks to search for a query in `network`: that one, and the client's others. An unknown client may be in
+    /// those of any container of the network.
+    async fn search_list(
+        &self,
+        network: &str,
+        client: Option<&Client>,
+    ) -> Vec<(String, Arc<Segment>)> {
         let state = self.state.lock().await;
         let beside = state.beside.get(network).into_iter().flatten();
+        let beside =
+            beside.filter(|name| client.is_none_or(|it| it.endpoint.networks.contains_key(*name)));
         let names = std::iter::once(network).chain(beside.map(String::as_str));
         names
             .filter_map(|name| state.served.get(name))
@@ -316,26 +321,20 @@ struct NetworkNames {
 }
 
 impl Names for NetworkNames {
-    async fn look_up(&self, name: &str, kind: RecordType, client: IpAddr) -> Option<Lookup> {
+    async fn look_up(&self, name: &str, kind: RecordType, from: IpAddr) -> Option<Lookup> {
         let directory = self.networks.proxies.directory();
         directory.settle().await;
-        let networks = self.networks.search_list(&self.network).await;
+        let client = directory.local().client_at(&self.network, from).await;
+        let (client, view) = (client.as_ref(), directory.view());
+        let networks = self.networks.search_list(&self.network, client).await;
         for (network, segment) in &networks {
-            // A server may bind to its own name, which needs an address of its container.
-            if let (RecordType::A, IpAddr::V4(own)) = (kind, client)
-                && directory
-                    .local()
-                    .is_task_of(&plain(network, name), client)
-                    .await
-            {
-                return Some(Lookup::Address(own));
-            }
-            for query in queries_for(name, network) {
-                let Some(address) = segment.address(&query).await else {
-                    continue;
-                };
-                let ready = || with_client_ports(directory.ready(&query), &query);
-                return Some(records(kind, address, name, ready));
+            let scope = Scope {
+                view: &view,
+                network,
+                client,
+            };
+            if let Some(lookup) = look_up_in(&scope, segment, (name, kind), from).await {
+                return Some(lookup);
             }
         }
         let is_service = |name: &str| {
@@ -357,159 +356,50 @@ impl Names for NetworkNames {
     }
 }
 
-/// Whether no other resolver can know a name: it selects a task of a service, or is in the domain of Kubernetes. A pod
-/// tries its search domains first for most names, and musl stops at the first one that times out.
-fn is_local(name: &str, is_service: impl Fn(&str) -> bool) -> bool {
-    let (_, name) = strip_port(name);
-    let task = name.strip_suffix(ZONE).and_then(of_task);
-    let host = name.strip_suffix(CLUSTER_DOMAIN);
-    host.is_some_and(|host| host.ends_with('.')) || task.is_some_and(|(_, name)| is_service(name))
-}
-
-/// Replaces the ports of tasks with those that clients of the name use.
-fn with_client_ports(
-    mut tasks: Vec<LocatedEndpoint>,
-    query: &ServiceQuery,
-) -> Vec<LocatedEndpoint> {
-    for task in &mut tasks {
-        let ports = query.ports(&task.endpoint);
-        let ports: BTreeSet<_> = ports
-            .map(|(transport, port, _)| (transport, port))
-            .collect();
-        task.endpoint.set_ports(ports.into_iter());
+/// The records of a name in one network, if it has the name.
+async fn look_up_in(
+    scope: &Scope<'_>,
+    segment: &Segment,
+    (name, kind): (&str, RecordType),
+    from: IpAddr,
+) -> Option<Lookup> {
+    if let Some(address) = reversed_address(name).filter(|_| kind == RecordType::PTR) {
+        return scope
+            .name_at(&segment.service_at(address).await?)
+            .map(Lookup::Name);
     }
-    tasks
-}
-
-/// A query for the containers with an alias in a network, or for one of them.
-fn alias(network: &str, name: &str, index: Option<u32>) -> ServiceQuery {
-    let service = Service::Alias {
-        network: network.to_owned(),
-        name: name.to_owned(),
+    // A server may bind to its own name, which needs an address of its container.
+    let address_of = async |query: &ServiceQuery| match (scope.client, from) {
+        (Some(Client { endpoint, .. }), IpAddr::V4(own))
+            if query.is_plain && query.matches(endpoint) && !query.has_port_map(endpoint) =>
+        {
+            Some(own)
+        }
+        _ => segment.address(query).await,
     };
-    ServiceQuery {
-        index,
-        ..service.into()
-    }
-}
-
-/// The query for a name without [`ZONE`].
-fn plain(network: &str, name: &str) -> ServiceQuery {
-    ServiceQuery {
-        local_first: true,
-        ..alias(network, name, None)
-    }
-}
-
-/// The possible queries for a name in a network: a service, or one of its tasks.
-fn queries_for(name: &str, network: &str) -> Vec<ServiceQuery> {
-    let query = |name: &str, index| alias(network, name, index);
-    let (_, name) = strip_port(name);
-    let mut queries = vec![plain(network, name)];
-    if let Some(bare) = name.strip_suffix(ZONE) {
-        queries.push(query(bare, None));
-        queries.extend(of_task(bare).map(|(index, service)| query(service, Some(index))));
-    }
-    queries
-}
-
-/// The records of a service for a query type.
-pub(crate) fn records(
-    kind: RecordType,
-    address: Ipv4Addr,
-    name: &str,
-    ready: impl FnOnce() -> Vec<LocatedEndpoint>,
-) -> Lookup {
-    match kind {
-        RecordType::A => Lookup::Address(address),
-        RecordType::SRV => Lookup::Tasks(tasks(&ready(), name)),
-        _ => Lookup::Nothing,
-    }
-}
-
-/// Splits an SRV name such as `_http._tcp.web` into its transport protocol and service name.
-pub(crate) fn strip_port(name: &str) -> (Transport, &str) {
-    let mut parts = name.splitn(3, '.');
-    match (parts.next(), parts.next(), parts.next()) {
-        (Some(port), Some("_tcp"), Some(rest)) if port.starts_with('_') => (Transport::Tcp, rest),
-        (Some(port), Some("_udp"), Some(rest)) if port.starts_with('_') => (Transport::Udp, rest),
-        _ => (Transport::Tcp, name),
-    }
-}
-
-/// Splits a name such as `1.web` into the task index and the service name.
-pub(crate) fn of_task(name: &str) -> Option<(u32, &str)> {
-    let (index, service) = name.split_once('.')?;
-    Some((index.parse().ok()?, service))
-}
-
-/// The ports of tasks, each with the name of its task.
-fn tasks(ready: &[LocatedEndpoint], name: &str) -> Vec<(u16, String)> {
-    let (transport, name) = strip_port(name);
-    let service = name.strip_suffix(ZONE).unwrap_or(name);
-    let service = of_task(service).map_or(service, |(_, service)| service);
-    let tasks = ready.iter().flat_map(|located| {
-        let name = format!("{}.{service}{ZONE}", located.endpoint.task.index);
-        let ports = located.endpoint.ports(transport).iter();
-        ports.map(move |port| (*port, name.clone()))
-    });
-    tasks.collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::local::tests::endpoint;
-
-    #[test]
-    fn a_name_selects_a_service_or_one_of_its_tasks() {
-        let queries_for = |name: &str| -> Vec<String> {
-            let queries = queries_for(name, "shop").into_iter();
-            queries.map(|query| query.to_string()).collect()
-        };
-        assert_eq!(queries_for("db"), ["db in network shop"]);
-        assert_eq!(
-            queries_for("db.internal"),
-            ["db.internal in network shop", "db in network shop"]
-        );
-        assert_eq!(
-            queries_for("1.db.internal")[1..],
-            ["1.db in network shop", "task 1 of db in network shop"]
-        );
-        for name in ["_pg._tcp.db", "_dns._udp.db"] {
-            assert_eq!(queries_for(name), ["db in network shop"]);
+    for meaning in scope.meanings(name) {
+        let mut addresses = Vec::new();
+        match &meaning {
+            Meaning::Service(query) => addresses.extend(address_of(query).await),
+            Meaning::Replicas(all) => {
+                for replica in all {
+                    addresses.extend(address_of(&replica.query).await);
+                }
+            }
         }
-    }
-
-    #[test]
-    fn missing_tasks_and_kubernetes_services_are_not_looked_up_elsewhere() {
-        for (name, expected) in [
-            ("7.db.internal", true),
-            ("_pg._tcp.7.db.internal", true),
-            ("example.com.shop.svc.cluster.local", true),
-            ("7.nas.internal", false),
-            ("admin.db.internal", false),
-            ("7.db", false),
-            ("nas.mycluster.local", false),
-        ] {
-            assert_eq!(is_local(name, |name| name == "db"), expected, "{name}");
+        if addresses.is_empty() {
+            continue;
         }
+        // Most clients use the first.
+        addresses.shuffle(&mut rand::rng());
+        return Some(match (kind, &meaning) {
+            (RecordType::A, _) => Lookup::Addresses(addresses),
+            (RecordType::SRV, Meaning::Service(query)) => {
+                Lookup::Tasks(scope.ports_at(query, name))
+            }
+            (RecordType::SRV, Meaning::Replicas(all)) => Lookup::Tasks(scope.ports_of(all, name)),
+            _ => Lookup::Nothing,
+        });
     }
-
-    #[test]
-    fn srv_records_list_each_task_and_port() {
-        let located = |index| LocatedEndpoint {
-            node: starling_wire::NodeId([1; 32]),
-            endpoint: endpoint(index),
-        };
-        let expected = |index: u32| (5432, format!("{index}.db.internal"));
-        for name in ["db", "db.internal", "_pg._tcp.db.internal"] {
-            assert_eq!(
-                tasks(&[located(0), located(1)], name),
-                [expected(0), expected(1)]
-            );
-        }
-        let datagrams = tasks(&[located(0)], "_dns._udp.db");
-        assert_eq!(datagrams, [(53, "0.db.internal".to_owned())]);
-    }
+    None
 }

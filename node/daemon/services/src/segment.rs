@@ -18,13 +18,20 @@ use crate::addresses::Range;
 use crate::assignments::{Assignments, Target};
 use crate::descriptors::Registered;
 use crate::dns::Sockets;
-use crate::endpoint::ServiceQuery;
+use crate::endpoint::{Service, ServiceQuery};
+use crate::names::is_in_cluster;
 use crate::namespace::Namespace;
 use crate::proxies::{Proxies, Subnet};
+use crate::refusal::Gate;
 use crate::wake::WAKE_INTERVAL;
 
 /// Maximum time that a lookup waits for the ports of a sleeping container. Resolvers give up after 4 or 5 seconds.
 const PORTS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Interval between checks of the ports that wait to be closed.
+const GATE_INTERVAL: Duration = Duration::from_secs(1);
+
+type PortKey = (Ipv4Addr, Transport, u16);
 
 pub(crate) struct Segment {
     shared: Arc<Shared>,
@@ -44,7 +51,9 @@ struct Shared {
 struct State {
     assignments: Assignments,
     /// The proxy at each port of each address; `None` where binding failed, which is logged once.
-    proxies: BTreeMap<(Ipv4Addr, Transport, u16), Option<Registered>>,
+    proxies: BTreeMap<PortKey, Option<Registered>>,
+    /// The state of those that belong to Kubernetes Services.
+    gates: BTreeMap<PortKey, Gate>,
 }
 
 impl Segment {
@@ -62,6 +71,14 @@ impl Segment {
         for (address, ..) in assignments.iter() {
             namespace.add(address, 32).await?;
         }
+        let ports = assignments
+            .iter()
+            .flat_map(|(address, _, ports)| ports.iter().map(move |it| (address, it.0, it.1)));
+        let inherited =
+            ports.filter(|it| namespace.has_listener(it.1, SocketAddrV4::new(it.0, it.2)));
+        let gates = inherited
+            .map(|key| (key, Gate::Inherited(Instant::now())))
+            .collect();
         let mut changes = proxies.directory().changes();
         let shared = Arc::new(Shared {
             proxies,
@@ -75,14 +92,22 @@ impl Segment {
             state: Mutex::new(State {
                 assignments,
                 proxies: BTreeMap::new(),
+                gates,
             }),
         });
         shared.refresh(&mut *shared.state.lock().await, false).await;
         let follower = Arc::clone(&shared);
         let following_ports = tokio::spawn(async move {
-            while changes.next().await.is_some() {
+            let mut interval = GATE_INTERVAL;
+            while timeout(interval, changes.next()).await != Ok(None) {
                 let mut state = follower.state.lock().await;
                 follower.refresh(&mut state, false).await;
+                let is_settled = state.gates.values().all(|it| *it == Gate::Open);
+                interval = if is_settled {
+                    60 * GATE_INTERVAL
+                } else {
+                    GATE_INTERVAL
+                };
             }
         });
         Ok(Self {
@@ -122,6 +147,15 @@ impl Segment {
         let all = state.assignments.iter();
         all.map(|(address, target, _)| (address, target.clone()))
             .collect()
+    }
+
+    /// The service that has an address.
+    pub(crate) async fn service_at(&self, address: Ipv4Addr) -> Option<ServiceQuery> {
+        let state = self.shared.state.lock().await;
+        match state.assignments.iter().find(|it| it.0 == address)?.1 {
+            Target::Service(query) => Some(query.clone()),
+            Target::Resolver(_) => None,
+        }
     }
 
     /// The address of a service that has a task, recently had one, or sleeps.
@@ -176,6 +210,7 @@ impl Segment {
             return None;
         }
         state.proxies.retain(|(at, ..), _| *at != address);
+        state.gates.retain(|(at, ..), _| *at != address);
         state.assignments.assign(address, target);
         shared.refresh(&mut state, true).await;
         Some(address)
@@ -187,13 +222,30 @@ impl Shared {
     async fn refresh(&self, state: &mut State, is_modified: bool) {
         let ports_of = |query: &ServiceQuery| self.proxies.directory().ports(query);
         let has_other_ports = state.assignments.observe(Instant::now(), ports_of);
-        let mut before = std::mem::take(&mut state.proxies);
+        let (mut before, gates) = (
+            std::mem::take(&mut state.proxies),
+            std::mem::take(&mut state.gates),
+        );
+        let view = self.proxies.directory().view();
         for (address, target, ports) in state.assignments.iter() {
             let Target::Service(query) = target else {
                 continue;
             };
             for &(transport, port) in ports {
                 let key = (address, transport, port);
+                let mut gate = None;
+                if transport == Transport::Tcp
+                    && matches!(&query.service, Service::Alias { name, .. } if is_in_cluster(name))
+                {
+                    let is_served = view.serves(query, port);
+                    gate = gates.get(&key).map_or_else(
+                        || is_served.then_some(Gate::Open),
+                        |it| it.next(is_served, Instant::now()),
+                    );
+                    if gate.is_none() {
+                        continue;
+                    }
+                }
                 let proxy = before.remove(&key).unwrap_or_else(|| {
                     let at = SocketAddrV4::new(address, port);
                     let log = |error: &io::Error| {
@@ -201,7 +253,13 @@ impl Shared {
                     };
                     self.listen(query, transport, at).inspect_err(log).ok()
                 });
-                state.proxies.insert(key, proxy);
+                let changed = gate
+                    .filter(|it| gates.get(&key) != Some(it))
+                    .zip(proxy.as_ref());
+                if changed.is_none_or(|(gate, listener)| gate.apply(listener)) {
+                    state.gates.extend(gate.map(|gate| (key, gate)));
+                    state.proxies.insert(key, proxy);
+                }
             }
         }
         if (is_modified || has_other_ports)

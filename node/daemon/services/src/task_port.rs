@@ -19,6 +19,9 @@ pub enum PortError {
     /// The task has a dynamic port, but is not running.
     #[error("the task has no dynamic port, because it has not started or has exited")]
     NotAssigned,
+    /// The port is to come from the container's image.
+    #[error("the task's image exposes no TCP port; name the port of its route")]
+    NotExposed,
     /// The task is isolated and its user does not listen at the port, or another isolated project does.
     #[error("no process of the task's project listens at {0}")]
     NotOwned(SocketAddr),
@@ -46,7 +49,7 @@ enum At {
 }
 
 impl Port {
-    /// The route to a port as the task sees it. Port 0 is the dynamic port of a process.
+    /// The route to a port as the task sees it. Port 0 is the dynamic port of a process, or the port of a container's image.
     pub fn of(spec: &JobSpec, port: u16, transport: Transport) -> Self {
         let mut mapping = spec.ports().iter();
         let mapping =
@@ -162,6 +165,14 @@ impl Port {
                 Ok((address, port.ok_or(PortError::NotAssigned)?).into())
             }
             At::Inside(port) => {
+                let port = match port {
+                    0 => network
+                        .containers
+                        .first_exposed_port(key)
+                        .await
+                        .ok_or(PortError::NotExposed)?,
+                    port => port,
+                };
                 let address = network.containers.address_of(key).await;
                 let address = address.ok_or(PortError::NotPublished(port))?;
                 Ok(SocketAddr::new(address, port))

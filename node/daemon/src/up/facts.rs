@@ -31,6 +31,14 @@ pub(super) fn node_static(
             None => starling_ingress::SERVED,
         };
         labels.insert(starling_ingress::LABEL.to_owned(), role.to_owned());
+        let listeners = format!(
+            "{},{}",
+            args.ingress.ingress_http, args.ingress.ingress_https
+        );
+        labels.insert(
+            starling_spec::labels::INGRESS_LISTENERS.to_owned(),
+            listeners,
+        );
     }
     // Creating network namespaces requires root.
     if rustix::process::geteuid().is_root() {

@@ -202,3 +202,78 @@ async fn a_service_whose_secret_was_removed_is_not_started() {
     assert!(error.contains("secret set"), "{error}");
     world.end().await;
 }
+
+#[tokio::test]
+async fn manifests_are_not_merged_with_outdated_ones() {
+    let mut world = World::of(3).await;
+    let apply = async |world: &World, names: &[&str]| {
+        let file = world.root().join("maps.yaml");
+        let map = |name| {
+            format!("---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}}}\n")
+        };
+        std::fs::write(&file, String::from_iter(names.iter().map(map))).unwrap();
+        world
+            .cli(0, &["apply", "-p", "home", "-f", file.to_str().unwrap()])
+            .await
+    };
+    apply(&world, &["one"]).await.ok();
+    let (client, mut late) = (world.client(0), starling_api::Declaration::default());
+    late.merges = client.declared("home").await.unwrap().revised_ms;
+    late.source = Some(client.source("home", None).await.unwrap().items);
+    apply(&world, &["two"]).await.ok();
+    let error = client.declare("home", &late).await.unwrap_err().to_string();
+    assert!(error.contains("meanwhile"), "{error}");
+    assert_eq!(client.source("home", None).await.unwrap().items.len(), 2);
+
+    for at in [1, 2] {
+        world.fleet.kill(at, true);
+    }
+    until("the others are lost", SOON, async || {
+        let state = client.declared("home").await.unwrap();
+        state
+            .in_minority
+            .then_some(())
+            .ok_or_else(|| format!("{state:?}"))
+    })
+    .await;
+    assert!(
+        apply(&world, &["one"])
+            .await
+            .fails(1)
+            .contains("most admin nodes")
+    );
+    apply(&world, &["one", "two"]).await.ok();
+    world.end().await;
+}
+
+#[tokio::test]
+async fn an_apply_outlasts_a_restart_of_its_daemon() {
+    let mut world = World::of(1).await;
+    let flag = world.root().join("flag");
+    let ready = format!(
+        "ready = {{ command = ['test', '-e', '{}'] }}",
+        flag.display()
+    );
+    world
+        .cli(
+            0,
+            &["apply", "-f", &write(&world, &service(&world, "a", 1, ""))],
+        )
+        .await
+        .ok();
+    let client = world.spawn(
+        0,
+        &[
+            "apply",
+            "-f",
+            &write(&world, &service(&world, "a", 2, &ready)),
+        ],
+    );
+    processes_are(&world, &["a-1", "a-2"]).await;
+    world.fleet.kill(0, true);
+    world.boot(0).await;
+    std::fs::write(flag, "").unwrap();
+    finish(client).await.ok();
+    world.cli(0, &["down", "home"]).await.ok();
+    world.end().await;
+}

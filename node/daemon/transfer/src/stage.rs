@@ -3,6 +3,7 @@
 
 mod mounts;
 mod prefetch;
+mod scratch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, Permissions};
@@ -131,6 +132,10 @@ impl Stage {
         if states.contains_key(&key) {
             return;
         }
+        // The next start of a task may arrive before the exit is recorded.
+        for (earlier, _) in states.range((key.0, 0)..key) {
+            self.shared.keep_scratch(*earlier);
+        }
         states.insert(key, StageState::Preparing(stop, Changes::default()));
         drop(states);
         let shared = Arc::clone(&self.shared);
@@ -196,6 +201,7 @@ impl Stage {
             None => true,
             Some(StageState::Preparing(..)) => false,
             Some(StageState::Ended | StageState::Handed(_)) => {
+                self.shared.keep_scratch(*key);
                 let (path, store) = (self.shared.path(*key), self.shared.contents.store().clone());
                 tokio::task::spawn_blocking(move || store.remove_task_dir(&path));
                 matches!(states.remove(key), Some(StageState::Handed(_)))
@@ -292,6 +298,7 @@ impl Shared {
             prepared = staged.and(prepared);
         }
         if prepared.is_ok() {
+            scratch::skip_done_steps(&mut launch, &self.path(key));
             let isolated = self.executor.isolate(&mut launch).await;
             let isolated = isolated.map_err(|error| format!("cannot isolate the task: {error}"));
             prepared = isolated.and(prepared);
@@ -385,6 +392,7 @@ impl Shared {
             launch
                 .env
                 .insert(VARIABLE.to_owned(), CONTAINER_TASK_DIR.to_owned());
+            self.return_scratch(launch);
             let (mut own, files) = (launch.clone(), spec.files.clone());
             let mounted = tokio::task::spawn_blocking(move || {
                 mounts::add(&mut own, &files, &path).map(|()| own)

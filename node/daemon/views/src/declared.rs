@@ -8,11 +8,19 @@ use starling_api::{
 };
 use starling_engine::Engine;
 use starling_engine::declared::Progress;
+use starling_gossip::MemberState;
 use starling_wire::declared::{Revision, Verdict};
 
 pub fn project(engine: &Engine, project: &str) -> DeclaredProject {
     let (table, mut view) = (engine.declarations(), DeclaredProject::default());
-    view.declares = engine.declares();
+    (view.declares, view.taken_down) = (engine.declares(), table.is_taken_down(project));
+    let (gossip, latest) = (engine.gossip(), table.revisions(project).last());
+    view.revised_ms = latest.map(|it| it.1.stamp.at.as_millis());
+    let admins = gossip
+        .members()
+        .filter(|it| it.state != MemberState::Left && gossip.roster().is_admin(&it.node));
+    let (live, lost): (Vec<_>, Vec<_>) = admins.partition(|it| it.state.is_live());
+    view.in_minority = live.len() < lost.len();
     view.services
         .extend(table.services(Some(project)).map(|service| {
             let (mut view, job) = (

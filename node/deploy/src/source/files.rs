@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use starling_jobfile::compose::{self, Asked};
 use starling_jobfile::text_file;
 
-use super::{Input, Source, is_yaml};
+use super::{Draft, Input, Source, is_yaml};
 use crate::DeployError;
 
 /// The files that are read if none is specified.
@@ -42,6 +42,13 @@ struct Selection {
 }
 
 impl Source {
+    /// Reads and parses files without regard to the cluster.
+    pub fn read(paths: &[PathBuf], asked: Asked<'_>) -> Result<Self, DeployError> {
+        Draft::read(paths, asked)?.parse(asked)
+    }
+}
+
+impl Draft {
     /// Reads files and directories, or the default files if `paths` is empty.
     pub fn read(paths: &[PathBuf], asked: Asked<'_>) -> Result<Self, DeployError> {
         let selection = Selection::of(paths, asked.env_files).map_err(DeployError::Usage)?;
@@ -73,10 +80,11 @@ impl Source {
                 )));
             }
         }
-        let env_files = &selection.env_files;
-        let mut source = Self::parse_all(inputs, Asked { env_files, ..asked })?;
-        source.wanted.warnings.splice(..0, selection.warnings);
-        Ok(source)
+        Ok(Self {
+            inputs,
+            env_files: Some(selection.env_files),
+            warnings: selection.warnings,
+        })
     }
 }
 

@@ -59,6 +59,8 @@ pub(super) struct Reconciler {
     table: Declarations,
     /// The local records of each name.
     versions: BTreeMap<Name, BTreeSet<JobId>>,
+    /// The local records that belong to sets.
+    members: BTreeSet<JobId>,
     due: BTreeSet<Name>,
     polled: BTreeSet<Name>,
     /// Since when each condition has held.
@@ -96,6 +98,8 @@ impl Reconciler {
                 .entry(name_of(&job.spec))
                 .or_default()
                 .insert(job.id);
+            self.members
+                .extend(job.spec.sharing.set.as_ref().map(|_| job.id));
             self.note_change(job);
         }
     }
@@ -105,6 +109,7 @@ impl Reconciler {
             && let Some(ids) = self.versions.get_mut(&name_of(&job.spec))
         {
             ids.remove(&job.id);
+            self.members.remove(&job.id);
             if ids.is_empty() {
                 self.versions.remove(&name_of(&job.spec));
             }
@@ -277,9 +282,28 @@ impl Owner {
             self.follow_orders(ctx);
             self.schedule_sweep(ctx);
         }
+        let outdated: Vec<Name> = self
+            .reconciler
+            .members
+            .iter()
+            .filter_map(|id| self.outdated_member(*id, ctx))
+            .collect();
+        self.reconciler.due.extend(outdated);
         if !self.reconciler.due.is_empty() {
             self.run_pass(Pass::default(), ctx);
         }
+    }
+
+    /// The name of a set's member whose row does not show the state of its tasks.
+    fn outdated_member(&self, id: JobId, ctx: &Ctx<'_>) -> Option<Name> {
+        let job = self
+            .jobs
+            .get(&id)
+            .filter(|it| it.actor == ctx.me && !it.state.is_over())?;
+        let name = name_of(&job.spec);
+        let row = self.declarations().service(&name)?.current.as_ref()?;
+        let job = self.jobs.get(&row.job)?;
+        (row.member != self.member_status(job) || row.is_gated != job.is_gated()).then_some(name)
     }
 
     fn run_pass(&mut self, mut pass: Pass, ctx: &mut Ctx<'_>) {

@@ -67,7 +67,8 @@ pub(super) fn crowded<'a>(
 pub(super) fn is_spread(job: &Job) -> bool {
     let sharing = &job.spec.sharing;
     let by_default = job.spec.restart == Restart::Always && job.wanted() <= MAX_REPLICAS;
-    job.wanted() >= 2 && !sharing.each_node && (by_default || sharing.spread.is_some())
+    let has_several = job.wanted() >= 2 || sharing.set.is_some();
+    has_several && !sharing.each_node && (by_default || sharing.spread.is_some())
 }
 
 /// Whether the cluster has several zones.
@@ -86,6 +87,8 @@ pub(super) struct Spread<'a> {
     label: &'a str,
     gossip: &'a Gossip,
     counts: BTreeMap<Domain<'a>, u32>,
+    /// The nodes of the other members of the job's set.
+    siblings: &'a [NodeId],
 }
 
 impl<'a> Spread<'a> {
@@ -100,6 +103,7 @@ impl<'a> Spread<'a> {
             label,
             gossip,
             counts: BTreeMap::new(),
+            siblings: &job.siblings,
         })?;
         // A task that has lost its placement still names its last node.
         let occupies = |task: &&Task| task.state.is_placed() || task.retry_node().is_some();
@@ -109,6 +113,7 @@ impl<'a> Spread<'a> {
             .filter(occupies)
             .filter_map(|task| task.node)
             .chain(planned)
+            .chain(job.siblings.iter().copied())
         {
             *spread.counts.entry(spread.domain(&node)).or_default() += 1;
         }
@@ -126,6 +131,16 @@ impl<'a> Spread<'a> {
             .and_then(|fixed| fixed.labels.get(self.label))
             .map(String::as_str)
             .ok_or(*node)
+    }
+
+    /// Lower is better. The members of a set also avoid each other's nodes within a domain, because their volumes make the
+    /// first choice permanent.
+    pub(super) fn rank(&self, node: &NodeId) -> u32 {
+        let count = |nodes: usize| u32::try_from(nodes).unwrap_or(u32::MAX);
+        let here = self.siblings.iter().filter(|it| *it == node).count();
+        self.beside(node)
+            .saturating_mul(count(self.siblings.len() + 1))
+            .saturating_add(count(here))
     }
 
     /// The number of replicas in a node's domain.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use starling_gossip::Gossip;
 use starling_placement::select::Exclusion;
-use starling_placement::{Constraint, Operator, subnet};
+use starling_placement::{Constraint, Miss, Operator, subnet};
 use starling_wire::labels::ISOLATION;
 use starling_wire::runtime::POD_NETWORK;
 use starling_wire::{JobSpec, NodeId, SpecError};
@@ -69,10 +69,13 @@ pub(crate) fn is_restricted(spec: &JobSpec, gossip: &Gossip) -> bool {
     !spec.secrets.is_empty() || gossip.roster().project_user(&spec.project).is_some()
 }
 
-/// The reason why the log keeps a job's tasks off a node with these declared labels.
+/// The reason why the log or the node's ingress keeps a job's tasks off a node with these declared labels.
 fn check(gossip: &Gossip, node: &NodeId, labels: &Labels, spec: &JobSpec) -> Option<Exclusion> {
     if !can_isolate(gossip, labels, &spec.project, spec.container.is_some()) {
         return Some(Exclusion::NoIsolation);
+    }
+    if let Some(port) = spec.port_of_ingress(labels) {
+        return Some(Exclusion::Unfit(Miss::Port(port)));
     }
     if spec.secrets.is_empty() {
         return None;

@@ -257,7 +257,23 @@ pub(super) fn describe_error(error: &Error) -> String {
         }
     };
     let words: Vec<&str> = text.split_whitespace().collect();
-    clip(root_cause(&words.join(" ")))
+    let text = words.join(" ");
+    let cause = root_cause(&text);
+    clip(&mount_failure(cause).unwrap_or_else(|| cause.to_owned()))
+}
+
+/// The target and the cause of a failed mount. The paths on the node would fill the message before its cause.
+fn mount_failure(text: &str) -> Option<String> {
+    let (_, rest) = text
+        .split_once("error mounting ")?
+        .1
+        .split_once(" to rootfs at ")?;
+    let (target, rest) = rest.split_once(": ")?;
+    let rest = rest.split_once(": unknown").map_or(rest, |it| it.0);
+    Some(format!(
+        "cannot mount {target}: {}",
+        rest.rsplit(": ").next()?
+    ))
 }
 
 /// Extracts the root cause from a container runtime's error message.
@@ -341,5 +357,22 @@ mod tests {
             StartError::of("", &gone),
             StartError::Unreachable(_)
         ));
+    }
+
+    #[test]
+    fn a_failed_mount_keeps_its_cause() {
+        let long = "/directory".repeat(40);
+        let message = format!(
+            "unable to start container process: error during container init: error mounting \"{long}\" to rootfs at \
+             \"/etc/app/tls\": mkdir {long}: read-only file system: unknown"
+        );
+        let error = Error::DockerResponseServerError {
+            status_code: 400,
+            message,
+        };
+        assert_eq!(
+            describe_error(&error),
+            "cannot mount \"/etc/app/tls\": read-only file system"
+        );
     }
 }

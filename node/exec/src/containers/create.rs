@@ -62,6 +62,7 @@ pub(super) fn body(
     let memory = limit(memory, can.limit_memory, "memory");
     let runtime = &container.runtime;
     let options = &runtime.options;
+    let extended = container.options();
     let network = networks::attached(runtime, origin.node);
     let given = |list: &Vec<String>| (!list.is_empty()).then(|| list.clone());
     let made = container
@@ -129,7 +130,7 @@ pub(super) fn body(
         binds: Some(made.map(bind).collect()),
         mounts: Some(
             there
-                .map(|it| mount(it, container.fs_group.is_some()))
+                .map(|it| mount(it, extended.no_copy.contains(&it.target)))
                 .collect(),
         ),
         port_bindings: Some(bindings(&container.ports)),
@@ -143,7 +144,12 @@ pub(super) fn body(
         }),
         ..HostConfig::default()
     };
-    let exposed = container.ports.iter().map(inside);
+    let exposed: BTreeSet<String> = container
+        .ports
+        .iter()
+        .map(inside)
+        .chain(extended.expose)
+        .collect();
     let env = launch
         .env
         .iter()
@@ -156,9 +162,10 @@ pub(super) fn body(
         user: launch.user.clone(),
         working_dir: launch.dir.clone(),
         labels: Some(labels::of(launch, origin)),
-        exposed_ports: Some(exposed.collect()),
+        exposed_ports: Some(exposed.into_iter().collect()),
         host_config: Some(host),
         hostname: runtime.hostname.clone(),
+        domainname: Some(extended.domain).filter(|it| !it.is_empty()),
         volumes: given(&options.own_volumes),
         tty: options.tty.then_some(true),
         open_stdin: options.stdin_open.then_some(true),
@@ -271,8 +278,8 @@ fn bind(volume: &Volume) -> String {
     format!("{}:{}:{mode}", volume.source, volume.target)
 }
 
-/// With `is_prepared`, the runtime does not fill an empty volume from the image, which would change its owner.
-fn mount(volume: &Volume, is_prepared: bool) -> Mount {
+/// With `no_copy`, the runtime does not fill an empty volume from the image.
+fn mount(volume: &Volume, no_copy: bool) -> Mount {
     let typ = if volume.source.starts_with('/') {
         MountType::BIND
     } else {
@@ -283,7 +290,7 @@ fn mount(volume: &Volume, is_prepared: bool) -> Mount {
         target: Some(volume.target.clone()),
         typ: Some(typ),
         read_only: Some(volume.read_only),
-        volume_options: (is_prepared && volume.is_named()).then(|| MountVolumeOptions {
+        volume_options: (no_copy && volume.is_named()).then(|| MountVolumeOptions {
             no_copy: Some(true),
             ..MountVolumeOptions::default()
         }),

@@ -39,6 +39,8 @@ pub(super) struct Found {
     pub(super) labels: Option<Labels>,
     /// PID of the main process, or 0 if it is not visible on this system.
     pub(super) pid: u32,
+    /// Its present name.
+    pub(super) name: String,
 }
 
 impl Found {
@@ -134,6 +136,11 @@ pub(super) async fn inspect(
             let id = container.id.unwrap_or_default();
             Ok(Found {
                 pid: pid.filter(|pid| is_process_of(*pid, &id)).unwrap_or(0),
+                name: container
+                    .name
+                    .unwrap_or_default()
+                    .trim_start_matches('/')
+                    .to_owned(),
                 state: Some(state),
                 labels: Labels::read(&config.labels.unwrap_or_default(), node),
             })
@@ -371,7 +378,10 @@ mod tests {
                     ..ContainerState::default()
                 }),
                 pid: 0,
+                name: String::new(),
                 labels: Some(Labels {
+                    name: None,
+                    options: starling_wire::options::ContainerOptions::default(),
                     key: (task, 1),
                     grace: Duration::ZERO,
                     boot: boot.to_owned(),

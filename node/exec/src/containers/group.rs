@@ -22,7 +22,7 @@ use super::client::StartError;
 use super::group_log::GroupLog;
 use super::sidecar::Sidecar;
 use super::worker::{Role, START_TIMEOUT, Status, Worker, stop_requested};
-use super::{Containers, Shared, labels, lock, mounts, sandbox};
+use super::{Containers, Shared, identity, labels, lock, mounts, sandbox};
 use crate::group::failure;
 
 /// A task's launch, with the fields that a [`Launch`] does not serialize.
@@ -48,7 +48,9 @@ impl Plan {
     /// The plan of a launch that needs a sandbox.
     pub(super) fn of(launch: &Launch) -> Option<Self> {
         let main = launch.container.as_deref()?;
-        let is_group = !launch.steps.is_empty() || !mounts::held_by_sandbox(launch).is_empty();
+        let has_storage =
+            !main.options().storage.is_empty() || !mounts::held_by_sandbox(launch).is_empty();
+        let is_group = !launch.steps.is_empty() || has_storage || identity::needs_address(main);
         is_group.then(|| Self {
             task: launch.clone(),
             main: main.clone(),
@@ -78,6 +80,7 @@ impl Plan {
         if let Some(container) = &mut launch.container {
             container.fs_group = self.main.fs_group;
             sandbox::copy_host_settings(&self.main.runtime, &mut container.runtime);
+            sandbox::copy_sharing(&self.main, container);
             sandbox::remove_network_settings(container);
             labels::mark_member(container, step);
         }
@@ -228,7 +231,7 @@ impl Group {
                     .await),
                 Some(step) if step.is_sidecar => {
                     let status = worker.status.subscribe();
-                    let sidecar = Sidecar::new(step, launch, &self.plan.main, sidecar_stop.clone());
+                    let sidecar = Sidecar::new(step, launch, sidecar_stop.clone());
                     sidecars.spawn(sidecar.keep_running(worker, may_exist, is_started));
                     match is_started {
                         true => Ok(()),
@@ -252,16 +255,16 @@ impl Group {
         outcome
     }
 
-    /// Applies `fs_group`, unless a container has been started.
+    /// Applies `fs_group` and opens claims, unless a container has been started.
     async fn prepare_volumes(&self) -> Result<(), Outcome> {
-        if self.resumed_at > Some(0) || self.plan.main.fs_group.is_none() {
+        if self.resumed_at > Some(0) || !mounts::need_preparation(&self.plan.task()) {
             return Ok(());
         }
         let prepare = async {
             let client = self.shared.await_client(START_TIMEOUT).await;
             let client =
                 client.ok_or_else(|| StartError::Unreachable(self.shared.unavailable_reason()))?;
-            mounts::apply_fs_group(&client, &self.plan.task()).await
+            mounts::prepare(&self.shared, &client, &self.plan.task()).await
         };
         let mut stop = self.stop.clone();
         tokio::select! {
@@ -344,33 +347,53 @@ impl Shared {
         lock(&self.tracked).get(&key)?.group.clone()
     }
 
-    /// The name of the container of a task's main program.
+    /// Identifies the container of a task's main program.
     pub(super) fn main_name(&self, key: Key) -> String {
-        let name = self.group(key).and_then(|mut group| group.names.pop());
+        let name = self.main_id(key).or_else(|| self.group(key)?.names.pop());
         name.unwrap_or_else(|| labels::name(key, &self.node))
+    }
+
+    pub(super) fn main_status(&self, key: Key) -> Option<Status> {
+        let tracked = lock(&self.tracked);
+        let entry = tracked.get(&key)?;
+        let main = entry.group.as_ref().and_then(|it| it.statuses.last());
+        Some(main.unwrap_or(&entry.status).borrow().clone())
     }
 }
 
 impl Containers {
-    /// Whether the main container of a group has started.
+    /// Whether the main container of a task has started.
     pub(crate) fn has_started(&self, key: Key) -> bool {
-        let main = self
-            .shared
-            .group(key)
-            .and_then(|mut group| group.statuses.pop());
-        main.is_some_and(|main| main.borrow().has_started)
+        self.shared
+            .main_status(key)
+            .is_some_and(|main| main.has_started)
     }
 
-    /// Whether the sidecars of a group are ready and, with `needs_health`, the main container is healthy if it has a
+    /// Whether the main container has started, and has then exited or failed a check.
+    pub(crate) fn has_crashed(&self, key: Key) -> bool {
+        let ended = lock(&self.shared.tracked)
+            .get(&key)
+            .and_then(|it| it.ended.clone());
+        matches!(
+            ended,
+            Some(Outcome::Exited(_) | Outcome::Failed(_) | Outcome::OutOfMemory)
+        ) && self.has_started(key)
+    }
+
+    /// Whether the sidecars of a task are ready and, with `needs_health`, the main container is healthy if it has a
     /// check.
     pub(crate) fn are_members_ready(&self, key: Key, needs_health: bool) -> bool {
-        self.shared.group(key).is_some_and(|group| {
+        let are_ready = |group: Progress| {
             let mut sidecars = group
                 .sidecars
                 .iter()
                 .filter_map(|index| group.statuses.get(*index));
-            let main = group.statuses.last().filter(|_| needs_health);
-            sidecars.all(|it| it.borrow().is_ready) && main.is_none_or(|it| it.borrow().is_healthy)
-        })
+            sidecars.all(|it| it.borrow().is_ready)
+        };
+        self.shared.group(key).is_none_or(are_ready)
+            && self
+                .shared
+                .main_status(key)
+                .is_some_and(|it| it.is_healthy || !needs_health)
     }
 }

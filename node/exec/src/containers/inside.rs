@@ -14,13 +14,14 @@ use starling_runner::inside::{CommandOutput, Dialogue, Typed};
 use starling_runner::runner::Key;
 use starling_runner::terminal::Size;
 use starling_runner::{listening, procfs};
+use starling_wire::options::HookCommand;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
 use super::client::request_failed;
 use super::exits::is_process_of;
-use super::{Containers, labels};
+use super::{Containers, lock};
 use crate::{CommandError, InsideError};
 
 /// The variable that marks the processes of an interactive command.
@@ -31,6 +32,8 @@ while read -r line || [ -n "$line" ]; do case $line in *"$0"*) kill -9 "${p#/pro
 done"#;
 /// Maximum time to kill a command, including the wait for one that is still starting.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of UDP ports in the ephemeral range that count as served without being exposed.
+const MAX_UNDECLARED_PORTS: usize = 4;
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An interactive command. A container runtime lets it run when its client disconnects, and has no request to end it.
@@ -91,16 +94,30 @@ impl Containers {
         key: Key,
         command: &[String],
     ) -> Result<(), CommandError> {
-        self.run_in(&self.shared.main_name(key), command).await
+        self.run_in(&self.shared.main_name(key), &command.to_vec().into())
+            .await
     }
 
     /// Like [`Self::run_inside`], in the container with this name.
-    pub(super) async fn run_in(&self, name: &str, command: &[String]) -> Result<(), CommandError> {
+    pub(super) async fn run_in(
+        &self,
+        name: &str,
+        command: &HookCommand,
+    ) -> Result<(), CommandError> {
         let client = self.shared.client.borrow().clone();
         let client = client.ok_or(CommandError::EngineUnavailable)?;
         let run = async {
             let options = CreateExecOptions {
-                cmd: Some(command.to_vec()),
+                cmd: Some(command.command.clone()),
+                user: command.user.clone(),
+                working_dir: command.dir.clone(),
+                env: Some(
+                    command
+                        .env
+                        .iter()
+                        .map(|(key, value)| format!("{key}={value}"))
+                        .collect(),
+                ),
                 attach_stdout: Some(true),
                 attach_stderr: Some(true),
                 ..CreateExecOptions::default()
@@ -235,7 +252,7 @@ impl Containers {
         let Some(client) = self.shared.client.borrow().clone() else {
             return Vec::new();
         };
-        let name = labels::name(key, &self.shared.node);
+        let name = self.shared.leader_name(key);
         let found = client.docker.inspect_container(&name, None).await.ok();
         let networks = found.and_then(|found| found.network_settings?.networks);
         let networks = networks.unwrap_or_default().into_values();
@@ -254,8 +271,35 @@ impl Containers {
     /// Like `ports_of`, for UDP.
     #[doc(hidden)]
     pub async fn udp_ports_of(&self, key: Key) -> BTreeSet<u16> {
-        self.seen_or_exposed(key, listening::udp_ports, "/udp")
-            .await
+        let mut ports = self
+            .seen_or_exposed(key, listening::udp_ports, "/udp")
+            .await;
+        ports.extend(self.served_ephemeral_ports(key).await);
+        ports
+    }
+
+    /// Clients also have UDP ports in the ephemeral range. A server has exposed its port, or keeps it for two scans.
+    async fn served_ephemeral_ports(&self, key: Key) -> Vec<u16> {
+        let pid = self.shared.pids.of(key);
+        let scan =
+            tokio::task::spawn_blocking(move || pid.and_then(listening::ephemeral_udp_ports));
+        let now = scan.await.ok().flatten().unwrap_or_default();
+        let before = lock(&self.shared.tracked)
+            .get_mut(&key)
+            .map(|it| std::mem::replace(&mut it.ephemeral_ports, now.clone()));
+        if now.is_empty() {
+            return Vec::new();
+        }
+        let exposed = self.exposed_ports(key, "/udp").await.unwrap_or_default();
+        let before = before.unwrap_or_default();
+        let lasting = now.intersection(&before).take(MAX_UNDECLARED_PORTS);
+        now.intersection(&exposed).chain(lasting).copied().collect()
+    }
+
+    /// The lowest TCP port that a container or its image exposes.
+    #[doc(hidden)]
+    pub async fn first_exposed_port(&self, key: Key) -> Option<u16> {
+        self.exposed_ports(key, "/tcp").await?.pop_first()
     }
 
     async fn seen_or_exposed(
@@ -275,7 +319,7 @@ impl Containers {
 
     async fn exposed_ports(&self, key: Key, suffix: &str) -> Option<BTreeSet<u16>> {
         let client = self.shared.client.borrow().clone()?;
-        let name = labels::name(key, &self.shared.node);
+        let name = self.shared.leader_name(key);
         let found = client.docker.inspect_container(&name, None).await.ok()?;
         let exposed = found.config?.exposed_ports?;
         let ports = exposed.iter();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use starling_runner::launch::Launch;
 use starling_runner::runner::Key;
+use starling_wire::options::{self, ContainerOptions};
 use starling_wire::{Container, Epoch, Step, TaskId};
 
 use super::networks;
@@ -27,6 +28,13 @@ const NETWORKS: &str = "starling.networks";
 /// Marks the containers of a group other than its sandbox. The value is the name of the step, or empty.
 const STEP: &str = "starling.step";
 
+/// The name that the container has once no other has it, or empty.
+pub(super) const NAME: &str = "starling.name";
+/// The container's options as JSON. Their own labels could also come from the image.
+const OPTIONS: &str = "starling.options";
+/// The network through which Traefik's Docker provider reaches the container.
+const TRAEFIK_NETWORK: &str = "traefik.docker.network";
+
 /// The parsed labels of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Labels {
@@ -37,6 +45,8 @@ pub(super) struct Labels {
     pub(super) networks: Vec<String>,
     /// Whether the container belongs to a group whose sandbox stands for the task.
     pub(super) is_member: bool,
+    pub(super) name: Option<String>,
+    pub(super) options: ContainerOptions,
 }
 
 /// The label filter for the containers of a node.
@@ -76,12 +86,48 @@ pub(super) fn of(launch: &Launch, origin: Origin<'_>) -> HashMap<String, String>
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect();
     let networks = runtime.map(networks::own).unwrap_or_default();
+    name_traefik_network(&mut labels, &networks, origin.node);
+    let own_options: options::Labels = labels
+        .extract_if(|key, _| key.starts_with(options::PREFIX))
+        .collect();
+    labels.insert(
+        OPTIONS.to_owned(),
+        serde_json::to_string(&own_options).unwrap_or_default(),
+    );
+    labels.extend(
+        own_options
+            .into_iter()
+            .filter(|(key, _)| !ContainerOptions::has_label(key)),
+    );
+    labels.entry(NAME.to_owned()).or_default();
     if !networks.is_empty() {
         labels.insert(NETWORKS.to_owned(), networks.join(","));
     }
     // Added last, so that the job's labels cannot override them.
     labels.extend(own(launch, origin));
     labels
+}
+
+/// Traefik looks for a network by its name in the runtime. Without the label, it takes that name from its own settings,
+/// so a container that is in one network of another project is given that one.
+fn name_traefik_network(labels: &mut HashMap<String, String>, networks: &[String], node: &str) {
+    let project = labels
+        .get(super::identity::PROJECT)
+        .map_or_else(String::new, |it| format!("{it}_"));
+    let mut all = networks.iter();
+    let chosen = match labels.get(TRAEFIK_NETWORK) {
+        Some(name) => all.find(|it| {
+            [name, &format!("{project}{name}")]
+                .iter()
+                .any(|name| *name == networks::shown(it))
+        }),
+        None if networks.len() > 1 && labels.keys().any(|key| key.starts_with("traefik.")) => {
+            let mut shared = all.filter(|it| !it.starts_with(&project));
+            shared.next().filter(|_| shared.next().is_none())
+        }
+        None => None,
+    };
+    labels.extend(chosen.map(|it| (TRAEFIK_NETWORK.to_owned(), networks::full_name(it, node))));
 }
 
 /// The labels of a network of a node.
@@ -121,6 +167,13 @@ impl Labels {
                 networks.split(',').map(str::to_owned).collect()
             }),
             is_member: labels.contains_key(STEP),
+            name: labels.get(NAME).filter(|name| !name.is_empty()).cloned(),
+            options: ContainerOptions::of(
+                &labels
+                    .get(OPTIONS)
+                    .and_then(|json| serde_json::from_str(json).ok())
+                    .unwrap_or_default(),
+            ),
         })
     }
 }
@@ -129,6 +182,13 @@ impl Labels {
 pub(super) fn name((task, epoch): Key, node: &str) -> String {
     let node = node.get(..8).unwrap_or(node);
     format!("starling-{task}-{epoch}-{node}")
+}
+
+/// Whether a name has the form of [`name`] or [`member_name`].
+pub(super) fn is_placement(name: &str) -> bool {
+    let rest = name.strip_prefix("starling-").unwrap_or_default();
+    rest.match_indices('-')
+        .any(|(at, _)| rest[..at].parse::<TaskId>().is_ok())
 }
 
 /// The name of the container of a step, or of the main program, in a group. The sandbox has the placement's name.
@@ -170,8 +230,11 @@ mod tests {
         assert_eq!(read.grace, Duration::from_millis(1_500));
         assert_eq!((read.boot.as_str(), read.note), ("boot-1", launch.note));
         assert_eq!(Labels::read(&labels, "node-b"), None);
-        // Containers of earlier versions lack the `HOME` label.
-        for key in labels.keys().filter(|key| *key != HOME) {
+        // Containers of earlier versions lack these labels.
+        for key in labels
+            .keys()
+            .filter(|key| ![HOME, NAME, OPTIONS].contains(&key.as_str()))
+        {
             let mut less = labels.clone();
             less.remove(key);
             assert_eq!(Labels::read(&less, "node-a"), None, "{key}");
@@ -190,5 +253,27 @@ mod tests {
         assert!(name.ends_with("-NODEID23"));
         let good = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
         assert!(name.chars().all(good), "{name}");
+    }
+
+    #[test]
+    fn traefik_is_told_the_runtimes_name_of_the_shared_network() {
+        let chosen = |key: &str, value: &str, networks: &[&str]| {
+            let labels = [(super::super::identity::PROJECT, "app"), (key, value)];
+            let mut labels =
+                HashMap::from(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+            let networks: Vec<String> = networks.iter().map(|it| (*it).to_owned()).collect();
+            name_traefik_network(&mut labels, &networks, "n");
+            labels.remove(TRAEFIK_NETWORK).unwrap_or_default()
+        };
+        let both = ["app_default", "proxy"];
+        assert_eq!(chosen(TRAEFIK_NETWORK, "proxy", &both), "starling-proxy-n");
+        assert_eq!(
+            chosen(TRAEFIK_NETWORK, "default", &both),
+            "starling-app_default-n"
+        );
+        assert_eq!(chosen(TRAEFIK_NETWORK, "external", &both), "external");
+        assert_eq!(chosen("traefik.enable", "true", &both), "starling-proxy-n");
+        assert_eq!(chosen("traefik.enable", "true", &["db", "proxy"]), "");
+        assert_eq!(chosen("other", "true", &both), "");
     }
 }

@@ -1,7 +1,7 @@
 //! Leases of containers. A runtime keeps containers alive without the daemon, so a guard process kills those whose lease
 //! expires. It reads renewals from a named pipe, which the next daemon opens too, and exits when no lease remains.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -38,8 +38,8 @@ type Renewal = (ContainerAddress, u64);
 #[derive(Debug)]
 pub(super) struct Leases {
     config: ExecConfig,
-    /// The tasks whose leases must be cancelled at their end.
-    tasks: Mutex<BTreeSet<Key>>,
+    /// The tasks whose leases must be cancelled at their end, with the latest expiry.
+    tasks: Mutex<BTreeMap<Key, u64>>,
 }
 
 impl Leases {
@@ -88,7 +88,7 @@ impl Leases {
 impl Containers {
     /// Has a task's containers killed at `until`, unless the lease is renewed.
     pub(crate) fn lease(&self, key: Key, until: u64) {
-        let is_first = lock(&self.shared.leases.tasks).insert(key);
+        let is_first = lock(&self.shared.leases.tasks).insert(key, until).is_none();
         for address in self.addresses(key) {
             if let Err(error) = self.shared.leases.send(&(address, until))
                 && is_first
@@ -98,8 +98,14 @@ impl Containers {
         }
     }
 
+    /// Sends the lease to the guard again, under the container's ID.
+    pub(super) fn repeat_lease(&self, key: Key) {
+        let until = lock(&self.shared.leases.tasks).get(&key).copied();
+        until.into_iter().for_each(|until| self.lease(key, until));
+    }
+
     pub(super) fn end_lease(&self, key: Key) {
-        if lock(&self.shared.leases.tasks).remove(&key) {
+        if lock(&self.shared.leases.tasks).remove(&key).is_some() {
             for address in self.addresses(key) {
                 // Otherwise the guard finds at the expiry that the container has ended.
                 let _ = self.shared.leases.send(&(address, u64::MAX));

@@ -16,6 +16,7 @@ mod exits;
 mod group;
 mod group_log;
 mod health;
+mod identity;
 mod image;
 mod image_cache;
 mod inside;
@@ -30,6 +31,7 @@ mod notes;
 mod output;
 mod pause;
 mod pinned;
+mod probe;
 mod registries;
 mod removal;
 mod resize;
@@ -38,6 +40,8 @@ mod sandbox;
 mod secrets;
 mod sidecar;
 mod sockets;
+mod startup;
+mod storage;
 mod subpaths;
 mod transfer;
 mod volumes;
@@ -73,6 +77,7 @@ pub(crate) use pause::{ContainerAddress, Pausable};
 use removal::remove;
 use worker::Worker;
 
+pub use identity::{HostIdentity, identify};
 pub use image::{image_runs, processors_for};
 pub use mounts::share_with_group;
 pub use networks::shared_networks;
@@ -178,6 +183,9 @@ struct TrackedContainer {
     ended: Option<Outcome>,
     /// The state of its other containers, if it is the sandbox of a group.
     group: Option<group::Progress>,
+    status: watching::Receiver<worker::Status>,
+    /// Its UDP ports in the ephemeral range at the last scan.
+    ephemeral_ports: BTreeSet<u16>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

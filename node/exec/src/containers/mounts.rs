@@ -1,4 +1,4 @@
-//! Access to the directory of a volume, and `fs_group`, for which runtimes have no equivalent.
+//! Access to the directory of a volume, and `fs_group` and claims, for which runtimes have no equivalent.
 //! Containers control the content of a volume, so no symbolic link in it is ever followed.
 
 use std::collections::BTreeSet;
@@ -11,9 +11,11 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, chownat, openat};
 use rustix::io::Errno;
 use starling_runner::launch::Launch;
-use starling_wire::Volume;
+use starling_wire::options::ContainerOptions;
+use starling_wire::{Container, Volume};
 use tokio::task::spawn_blocking;
 
+use super::Shared;
 use super::client::{RuntimeClient, StartError};
 
 /// Maximum depth of the directories whose owner or group is changed.
@@ -21,13 +23,42 @@ pub(crate) const MAX_DEPTH: usize = 256;
 /// The permission bit that makes new entries inherit a directory's group.
 const SETGID: u32 = 0o2000;
 
+fn containers(task: &Launch) -> impl Iterator<Item = &Container> {
+    let steps = task.steps.iter().map(|step| &step.container);
+    std::iter::once(&task.container)
+        .chain(steps)
+        .filter_map(Option::as_deref)
+}
+
 /// The mounts of named volumes in all containers of a task.
 fn named(task: &Launch) -> impl Iterator<Item = &Volume> {
-    let steps = task.steps.iter().map(|step| &step.container);
-    let containers = std::iter::once(&task.container).chain(steps).flatten();
-    containers
+    containers(task)
         .flat_map(|it| &it.volumes)
         .filter(|it| it.is_named())
+}
+
+/// The mounts of claims in all containers of a task.
+fn claims(task: &Launch) -> impl Iterator<Item = &Volume> {
+    containers(task).flat_map(|container| {
+        let targets = container.options().claims;
+        container
+            .volumes
+            .iter()
+            .filter(move |it| it.is_named() && targets.contains(&it.target))
+    })
+}
+
+/// Keeps the runtime from filling the volumes that [`prepare`] sets up, which would change their owner and mode.
+pub(super) fn keep_prepared_empty(container: &mut Container) {
+    let shared = container
+        .volumes
+        .iter()
+        .filter(|it| it.is_named() && container.fs_group.is_some());
+    ContainerOptions::edit(&mut container.runtime.labels, |options| {
+        options
+            .no_copy
+            .extend(shared.map(|it| &it.target).chain(&options.claims).cloned());
+    });
 }
 
 fn fs_group(task: &Launch) -> Option<u32> {
@@ -37,7 +68,10 @@ fn fs_group(task: &Launch) -> Option<u32> {
 /// The volumes that the sandbox mounts. That creates them, and keeps those that are mounted by path in use.
 pub(super) fn held_by_sandbox(task: &Launch) -> Vec<Volume> {
     let held = named(task).filter(|it| fs_group(task).is_some() || !it.subpath.is_empty());
-    let names: BTreeSet<&String> = held.map(|volume| &volume.source).collect();
+    let names: BTreeSet<&String> = held
+        .chain(claims(task))
+        .map(|volume| &volume.source)
+        .collect();
     let mount = |name: &String| Volume {
         source: name.clone(),
         target: format!("/starling-volumes/{name}"),
@@ -47,14 +81,49 @@ pub(super) fn held_by_sandbox(task: &Launch) -> Vec<Volume> {
     names.into_iter().map(mount).collect()
 }
 
-/// Gives the task's writable volumes to its `fs_group`. Volumes on other file systems, such as NFS, are left alone.
-pub(super) async fn apply_fs_group(
+pub(super) fn need_preparation(task: &Launch) -> bool {
+    fs_group(task).is_some() || claims(task).next().is_some()
+}
+
+/// Gives the task's writable volumes to its `fs_group`, or else lets all users write to its new claims. Volumes on other
+/// file systems, such as NFS, are left alone.
+pub(super) async fn prepare(
+    shared: &Shared,
     client: &RuntimeClient,
     task: &Launch,
 ) -> Result<(), StartError> {
-    let Some(group) = fs_group(task) else {
-        return Ok(());
-    };
+    if let Some(group) = fs_group(task) {
+        return apply_fs_group(client, task, group).await;
+    }
+    for name in claims(task).map(|it| &it.source).collect::<BTreeSet<_>>() {
+        let what = format!("only root can write to volume {name}: ");
+        let (dir, is_plain) = directory_of(client, name, &what).await?;
+        // Most containers run without this.
+        if is_plain
+            && let Err(StartError::Refused(why)) = blocking(&what, move || open_to_all(&dir)).await
+        {
+            shared.warn_once(why).await;
+        }
+    }
+    Ok(())
+}
+
+/// Changes the mode of a directory that is still as the runtime has created it.
+fn open_to_all(path: &Path) -> io::Result<()> {
+    let dir = open(CWD, path)?;
+    let (meta, creator) = (dir.metadata()?, fs::metadata(path.join(".."))?.uid());
+    let is_new = meta.is_dir() && meta.uid() == creator && meta.mode() & 0o7777 == 0o755;
+    if is_new && fs::read_dir(path_of(&dir))?.next().is_none() {
+        fs::set_permissions(path_of(&dir), Permissions::from_mode(0o777))?;
+    }
+    Ok(())
+}
+
+async fn apply_fs_group(
+    client: &RuntimeClient,
+    task: &Launch,
+    group: u32,
+) -> Result<(), StartError> {
     let writable = named(task).filter(|volume| !volume.read_only);
     let names: BTreeSet<&String> = writable.map(|volume| &volume.source).collect();
     for name in names {

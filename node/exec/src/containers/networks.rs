@@ -110,10 +110,25 @@ pub(super) async fn join_rest(
                 status_code: 403,
                 message,
             }) if message.contains("already") => {}
-            Err(error) => return Err(StartError::of("cannot join network: ", &error)),
+            Err(error) => return Err(explain(&error, runtime)),
         }
     }
     Ok(())
+}
+
+/// The error of a request that involves the container's networks, with a remedy if an external one is missing.
+pub(super) fn explain(error: &Error, runtime: &Runtime) -> StartError {
+    let text = describe_error(error);
+    let mut external = runtime.options.external_networks.iter();
+    match external
+        .find(|name| is_missing(error) && text.contains(&format!("network {name} not found")))
+    {
+        Some(name) => StartError::Refused(format!(
+            "external network {name} is not on this node; apply the project that defines it and then this one again, \
+             or run `docker network create {name}` on the node"
+        )),
+        None => StartError::of("", error),
+    }
 }
 
 fn endpoints<'a>(
@@ -222,7 +237,7 @@ pub(super) async fn bridge(
 }
 
 /// The name of a network as its job has it.
-fn shown(network: &str) -> &str {
+pub(super) fn shown(network: &str) -> &str {
     network.strip_suffix(INTERNAL).unwrap_or(network)
 }
 

@@ -2,8 +2,9 @@
 //! those that are stopping or have exited. Each container has one small file, its *note*. A group also has a plan
 //! and the counters of its log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,8 @@ const MAX_NOTE: usize = 64 << 10;
 #[derive(Debug)]
 pub(crate) struct Notes {
     dir: PathBuf,
+    /// The containers of a group change one note.
+    changing: Mutex<()>,
 }
 
 /// The stored state of a container.
@@ -43,6 +46,12 @@ pub(super) struct Note {
     pub(super) given_up: bool,
     /// The number of containers of a group, in start order, that have let the next one start.
     pub(super) started: usize,
+    /// The ID of the main container, if it may have been renamed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) main_id: Option<String>,
+    /// The progress of the containers that have start hooks or delayed checks, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) startups: BTreeMap<String, super::startup::Progress>,
 }
 
 impl Notes {
@@ -51,7 +60,10 @@ impl Notes {
         let dir = dir.join(paths::CONTAINERS);
         fs::create_dir_all(&dir)
             .map_err(|error| ExecError::io("create the directory", &dir, error))?;
-        Ok(Self { dir })
+        Ok(Self {
+            dir,
+            changing: Mutex::default(),
+        })
     }
 
     fn path(&self, (task, epoch): Key) -> PathBuf {
@@ -76,6 +88,10 @@ impl Notes {
     /// The plan of a task, if it is a group.
     pub(super) fn plan(&self, key: Key) -> Option<Plan> {
         codec::decode_shared(&fs::read(self.of_group(key, "plan")).ok()?, MAX_PLAN).ok()
+    }
+
+    pub(super) fn is_group(&self, key: Key) -> bool {
+        self.of_group(key, "plan").exists()
     }
 
     /// The placements that have a note.
@@ -103,6 +119,7 @@ impl Notes {
 
     /// Updates a container's note, if it still exists.
     pub(super) fn change(&self, key: Key, change: impl FnOnce(&mut Note)) {
+        let _changing = super::lock(&self.changing);
         if !self.path(key).exists() {
             return;
         }

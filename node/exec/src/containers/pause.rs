@@ -7,9 +7,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use starling_runner::runner::Key;
 
+use super::Containers;
 use super::client::{RuntimeClient, describe_error, is_missing};
 use super::exits::{signal, state_of};
-use super::{Containers, labels};
 
 /// A container that is to be paused.
 #[derive(Debug)]
@@ -80,10 +80,14 @@ impl ContainerAddress {
 impl Containers {
     /// The containers of a task, except for a sandbox.
     pub(super) fn names(&self, key: Key) -> Vec<String> {
-        match self.shared.group(key) {
-            Some(group) => group.names,
-            None => vec![labels::name(key, &self.shared.node)],
-        }
+        let mut names = self
+            .shared
+            .group(key)
+            .map(|it| it.names)
+            .unwrap_or_default();
+        names.pop();
+        names.push(self.shared.main_name(key));
+        names
     }
 
     pub(crate) fn pausable(&self, key: Key) -> Result<Vec<Pausable>, String> {

@@ -36,10 +36,15 @@ impl Shared {
         gone
     }
 
-    /// Removes the containers of a group, except for its sandbox. Returns false on failure.
+    /// Removes the containers of a task that do not have the placement's name. Returns false on failure.
     pub(super) async fn remove_members(&self, client: &RuntimeClient, key: Key) -> bool {
         let names = self.notes.plan(key).map(|plan| plan.names(&self.node));
-        let removals = names.iter().flatten().map(|name| remove(client, name));
+        let id = self.main_id(key);
+        let removals = names
+            .iter()
+            .flatten()
+            .chain(&id)
+            .map(|name| remove(client, name));
         !join_all(removals).await.contains(&false)
     }
 

@@ -6,10 +6,11 @@ use bollard::body_full;
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::UploadToContainerOptions;
 use starling_runner::launch::Launch;
+use starling_wire::options::ContainerOptions;
 use starling_wire::{Container, HealthCheck, Runtime};
 
 use super::client::{RuntimeClient, StartError};
-use super::mounts;
+use super::{mounts, storage};
 
 /// The name of the program in the sandbox's root directory.
 const PROGRAM: &str = "starling-sandbox";
@@ -39,6 +40,22 @@ pub(super) fn launch(task: &Launch, main: &Container) -> Launch {
     options.network_options.clone_from(&asked.network_options);
     options.extended_aliases.clone_from(&asked.extended_aliases);
     options.runtime.clone_from(&asked.runtime);
+    let of_task = main.options();
+    // It reaps the orphans of the other containers.
+    runtime.init = of_task.shares_pids;
+    runtime.shm_size = main.runtime.shm_size.filter(|_| of_task.shares_ipc);
+    let steps = task.steps.iter().flat_map(|step| &step.container);
+    ContainerOptions {
+        domain: of_task.domain,
+        expose: steps
+            .flat_map(|it| it.options().expose)
+            .chain(of_task.expose)
+            .collect(),
+        storage: of_task.storage,
+        shares_ipc: of_task.shares_ipc,
+        ..ContainerOptions::default()
+    }
+    .write(&mut runtime.labels);
     let container = Container {
         image: main.image.clone(),
         pull: main.pull,
@@ -85,11 +102,47 @@ pub(super) fn remove_network_settings(container: &mut Container) {
     }
 }
 
-/// Puts a container into the network namespace of the sandbox with this name.
-pub(super) fn join(client: &RuntimeClient, body: &mut ContainerCreateBody, sandbox: &str) {
-    body.host_config.get_or_insert_default().network_mode = Some(format!("container:{sandbox}"));
-    // Docker passes the host name on with the network, and refuses another. Podman does neither.
-    body.hostname.take_if(|_| client.facts.engine != "podman");
+/// Copies the options for the namespaces that a task's containers share.
+pub(super) fn copy_sharing(main: &Container, to: &mut Container) {
+    let task = main.options();
+    ContainerOptions::edit(&mut to.runtime.labels, |it| {
+        (it.shares_ipc, it.shares_pids) = (task.shares_ipc, task.shares_pids);
+    });
+}
+
+/// Adds to a sandbox what the other containers use beside its network.
+pub(super) fn offer(body: &mut ContainerCreateBody, options: &ContainerOptions) {
+    let host = body.host_config.get_or_insert_default();
+    host.ipc_mode = options.shares_ipc.then(|| "shareable".to_owned());
+    host.mounts
+        .get_or_insert_default()
+        .extend(storage::mounts(&options.storage));
+}
+
+/// Puts a container into the namespaces of the sandbox with this name.
+pub(super) fn join(
+    client: &RuntimeClient,
+    body: &mut ContainerCreateBody,
+    container: &Container,
+    sandbox: &str,
+) {
+    let (host, mode) = (
+        body.host_config.get_or_insert_default(),
+        format!("container:{sandbox}"),
+    );
+    let options = container.options();
+    if options.shares_ipc && host.ipc_mode.is_none() {
+        (host.ipc_mode, host.shm_size) = (Some(mode.clone()), None);
+    }
+    if options.shares_pids {
+        host.pid_mode.get_or_insert_with(|| mode.clone());
+    }
+    if !container.runtime.host_network {
+        host.network_mode = Some(mode);
+        (body.exposed_ports, body.domainname) = (None, None);
+        // Docker passes the host name on with the network, and refuses another. Podman does neither.
+        body.hostname.take_if(|_| client.facts.engine != "podman");
+    }
 }
 
 fn is_network_sysctl(key: &str) -> bool {
@@ -101,7 +154,7 @@ pub(super) async fn install(client: &RuntimeClient, name: &str) -> Result<(), St
     let arch = &client.facts.arch;
     let program = program(arch).ok_or_else(|| {
         StartError::Refused(format!(
-            "init steps, sidecars, `fs_group` and `subpath` are not supported on {arch}"
+            "init steps, sidecars, claims, `fs_group` and `subpath` are not supported on {arch}"
         ))
     })?;
     let mut header = tar::Header::new_ustar();

@@ -1,57 +1,42 @@
 //! Keeps a sidecar container running, and runs its checks. Each restart creates a new container.
 
 use std::convert::Infallible;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
 use starling_runner::clock;
 use starling_runner::launch::Launch;
-use starling_wire::{Container, HealthCheck, Outcome, Port, Readiness, Step, Transport};
+use starling_wire::options::ContainerOptions;
+use starling_wire::{Container, HealthCheck, Outcome, Readiness, Step};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::exits::state_of;
+use super::probe::{HEALTH_INTERVAL_MS, Probe, failures, millis};
 use super::worker::{Status, Worker, stop_requested};
-use super::{Containers, remove};
-use crate::group::{Backoff, port_responds};
+use super::{remove, startup};
+use crate::group::{Backoff, ReadyFilter};
 
-/// Number of consecutive failures after which a check counts as failed, unless it sets `retries`.
-const FAILURES: u32 = 3;
-/// Default interval and timeout of a health check, in milliseconds.
-const HEALTH_INTERVAL_MS: u32 = 30_000;
 /// Default interval of a health check during its start period, in milliseconds.
 const HEALTH_START_INTERVAL_MS: u32 = 5_000;
 
 pub(super) struct Sidecar {
     step: Step,
     launch: Launch,
-    /// The task's published ports.
-    ports: Vec<Port>,
-    host_network: bool,
     stop: watch::Receiver<Option<Outcome>>,
 }
 
 /// The checks of one run of a sidecar.
 struct Checks<'a> {
     sidecar: &'a Sidecar,
-    containers: Containers,
-    name: String,
+    probe: Probe,
+    options: ContainerOptions,
     status: watch::Sender<Status>,
 }
 
 impl Sidecar {
-    pub(super) fn new(
-        step: &Step,
-        launch: Launch,
-        main: &Container,
-        stop: watch::Receiver<Option<Outcome>>,
-    ) -> Self {
+    pub(super) fn new(step: &Step, launch: Launch, stop: watch::Receiver<Option<Outcome>>) -> Self {
         Self {
             step: step.clone(),
             launch,
-            ports: main.ports.clone(),
-            host_network: main.runtime.host_network,
             stop,
         }
     }
@@ -67,6 +52,7 @@ impl Sidecar {
             let outcome = self.run_once(&first, std::mem::take(&mut may_exist)).await;
             first.status.send_modify(|status| {
                 (status.is_ready, status.is_healthy, status.runs) = (false, false, false);
+                status.since_ms = None;
                 status.refusal = (!status.has_started).then(|| outcome.clone());
             });
             if stop.borrow().is_some() || first.status.borrow().refusal.is_some() {
@@ -102,10 +88,13 @@ impl Sidecar {
         worker.log.clone_from(&first.log);
         let checks = Checks {
             sidecar: self,
-            containers: Containers {
-                shared: Arc::clone(&first.shared),
-            },
-            name: first.name.clone(),
+            probe: Probe::new(&first.shared, first.key, &first.name),
+            options: self
+                .step
+                .container
+                .as_deref()
+                .map(Container::options)
+                .unwrap_or_default(),
             status: first.status.clone(),
         };
         let supervise = async {
@@ -125,16 +114,18 @@ impl Sidecar {
     }
 }
 
-fn millis(value: u32, default: u32) -> Duration {
-    Duration::from_millis(if value == 0 { default } else { value }.into())
-}
-
 impl Checks<'_> {
     /// Reports the sidecar's readiness. Returns when it has failed its health check.
     async fn run(&self) -> Outcome {
         let step = &self.sidecar.step;
         self.until(|status| status.runs).await;
+        if self.options.delays_checks() {
+            self.until(|status| status.since_ms.is_some()).await;
+        }
+        let since_ms = self.status.borrow().since_ms.unwrap_or_default();
+        let timing = self.options.checks.clone().unwrap_or_default();
         let health = async {
+            sleep(startup::remaining(since_ms, timing.health_delay_ms)).await;
             match &step.health {
                 Some(health) => self.follow_health(health).await,
                 None => std::future::pending().await,
@@ -142,9 +133,14 @@ impl Checks<'_> {
         };
         let readiness = async {
             match &step.ready {
-                Some(ready) => match self.follow_readiness(ready).await {},
+                Some(ready) => {
+                    sleep(startup::remaining(since_ms, timing.ready_delay_ms)).await;
+                    match self
+                        .follow_readiness(ready, ReadyFilter::new(&timing))
+                        .await {}
+                }
                 // `follow_health` reports it.
-                None if step.health.is_some() => {}
+                None if step.health.is_some() && self.options.checks.is_none() => {}
                 None => {
                     self.until(|status| status.is_healthy).await;
                     self.set_ready(true);
@@ -170,21 +166,15 @@ impl Checks<'_> {
         });
     }
 
-    async fn follow_readiness(&self, ready: &Readiness) -> Infallible {
-        let mut failures = 0_u32;
+    async fn follow_readiness(&self, ready: &Readiness, mut filter: ReadyFilter) -> Infallible {
         loop {
             let limit = Duration::from_millis(ready.timeout_ms.into());
-            match self
-                .probe(ready.port, &ready.path, &ready.command, limit)
+            if let Some(passes) = self
+                .probe
+                .passes(ready.port, &ready.path, &ready.command, limit)
                 .await
             {
-                Some(true) => {
-                    failures = 0;
-                    self.set_ready(true);
-                }
-                Some(false) if failures + 1 < FAILURES => failures += 1,
-                Some(false) => self.set_ready(false),
-                None => {}
+                self.set_ready(filter.record(passes));
             }
             sleep(Duration::from_millis(ready.interval_ms.into())).await;
         }
@@ -192,12 +182,7 @@ impl Checks<'_> {
 
     async fn follow_health(&self, check: &HealthCheck) -> Outcome {
         let mut starts_until = Instant::now() + Duration::from_millis(check.start_period_ms.into());
-        let retries = if check.retries == 0 {
-            FAILURES
-        } else {
-            check.retries
-        };
-        let mut failures = 0;
+        let (retries, mut failures) = (failures(check.retries), 0);
         while failures < retries {
             let is_starting = Instant::now() < starts_until;
             sleep(match is_starting {
@@ -205,8 +190,7 @@ impl Checks<'_> {
                 false => millis(check.interval_ms, HEALTH_INTERVAL_MS),
             })
             .await;
-            let limit = millis(check.timeout_ms, HEALTH_INTERVAL_MS);
-            match self.probe(check.port, &check.path, &[], limit).await {
+            match self.probe.is_healthy(check).await {
                 Some(true) => {
                     (failures, starts_until) = (0, Instant::now());
                     if self.sidecar.step.ready.is_none() {
@@ -218,60 +202,7 @@ impl Checks<'_> {
             }
         }
         Outcome::Failed(format!(
-            "unhealthy: port {} failed {retries} checks",
-            check.port
+            "unhealthy: its health check failed {retries} times"
         ))
-    }
-
-    /// Whether one check passes. `None` if the container is paused or the runtime is unreachable.
-    async fn probe(
-        &self,
-        port: u16,
-        path: &str,
-        command: &[String],
-        limit: Duration,
-    ) -> Option<bool> {
-        let passes = async {
-            if !command.is_empty() {
-                return self.containers.run_in(&self.name, command).await.is_ok();
-            }
-            match self.address(port).await {
-                Some(address) => port_responds(address, path).await,
-                None => false,
-            }
-        };
-        if timeout(limit, passes).await == Ok(true) {
-            return Some(true);
-        }
-        let client = self.containers.shared.client.borrow().clone()?;
-        let state = state_of(&client, &self.name).await.ok()?;
-        (state.paused != Some(true)).then_some(false)
-    }
-
-    /// The address of a port of the task. A published port is preferred, because a rootless runtime offers no other.
-    async fn address(&self, port: u16) -> Option<SocketAddr> {
-        let Sidecar {
-            ports,
-            host_network,
-            launch,
-            ..
-        } = self.sidecar;
-        if *host_network {
-            return Some((Ipv4Addr::LOCALHOST, port).into());
-        }
-        if let Some(published) = ports
-            .iter()
-            .find(|it| (it.inside, it.transport) == (port, Transport::Tcp))
-        {
-            let address = published
-                .address
-                .filter(|address| !address.is_unspecified());
-            return Some((address.unwrap_or(Ipv4Addr::LOCALHOST), published.host).into());
-        }
-        let address = self
-            .containers
-            .address_of((launch.task, launch.epoch))
-            .await?;
-        Some((address, port).into())
     }
 }

@@ -1,24 +1,23 @@
 //! Manages one container from its start or adoption to its exit.
 
 mod start;
+mod supervise;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::models::ContainerState;
-use futures::StreamExt;
 use starling_runner::launch::{Allocation, ExecEvent, Launch, TaskLimits};
 use starling_runner::runner::Key;
-use starling_wire::{Health, Outcome, Step};
+use starling_wire::{Container, Health, Outcome, Step};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::client::{RuntimeClient, is_missing};
 use super::exits::{self, Cause, Found, WaitResult};
 use super::group::{self, Plan};
 use super::group_log::Writer;
 use super::output::{Output, Target};
-use super::{Shared, TrackedContainer, health, labels, lock, networks, resize};
+use super::{Shared, TrackedContainer, health, labels, lock, networks};
 
 /// How long a container start waits for an unreachable runtime.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,6 +63,8 @@ pub(super) struct Status {
     pub(super) runs: bool,
     /// Whether the runtime has no health check for it, or that check has passed.
     pub(super) is_healthy: bool,
+    /// For a container with start hooks or delayed checks: the time of its start, once its checks may begin.
+    pub(super) since_ms: Option<u64>,
     /// Whether a sidecar is ready.
     pub(super) is_ready: bool,
     /// Whether a sidecar has ever been ready.
@@ -91,6 +92,7 @@ pub(super) struct Worker {
     stop_outcome: Option<Outcome>,
     /// When the grace period ends and SIGKILL is sent.
     kill_at: Option<Instant>,
+    has_signalled: bool,
     /// Whether the start request has been sent to the runtime.
     start_sent: bool,
     /// Whether a client is attached, so that no output may be dropped.
@@ -109,6 +111,7 @@ impl Worker {
         }
         let (sender, receiver) = watch::channel(stop);
         let (wanted, limits) = watch::channel(None);
+        let worker = Self::new(shared, key, receiver, limits);
         tracked.insert(
             key,
             TrackedContainer {
@@ -118,9 +121,11 @@ impl Worker {
                 given_up: false,
                 ended: None,
                 group: None,
+                status: worker.status.subscribe(),
+                ephemeral_ports: std::collections::BTreeSet::new(),
             },
         );
-        Some(Self::new(shared, key, receiver, limits))
+        Some(worker)
     }
 
     /// Creates the worker for a step of a group, or for its main container.
@@ -132,12 +137,13 @@ impl Worker {
         status: watch::Sender<Status>,
     ) -> Self {
         let key = (launch.task, launch.epoch);
+        let id = shared.main_id(key).filter(|_| step.is_none());
         let tracked = lock(&shared.tracked);
         let resized = tracked.get(&key).filter(|_| step.is_none());
         let limits =
             resized.map_or_else(|| watch::channel(None).1, |entry| entry.limits.subscribe());
         Self {
-            name: labels::member_name(key, &shared.node, step),
+            name: id.unwrap_or_else(|| labels::member_name(key, &shared.node, step)),
             role: if step.is_some() {
                 Role::Step
             } else {
@@ -169,6 +175,7 @@ impl Worker {
             limits,
             stop_outcome: None,
             kill_at: None,
+            has_signalled: false,
             start_sent: false,
             attached: false,
             output: None,
@@ -208,7 +215,9 @@ impl Worker {
         }
         match self.start(launch, &[]).await {
             Ok(watched) => {
-                self.report_pending_check().await;
+                let options = launch.container.as_deref().map(Container::options);
+                self.report_pending_check(&options.unwrap_or_default())
+                    .await;
                 if self.role == Role::Only {
                     self.shared.report_start(self.key).await;
                 }
@@ -222,7 +231,10 @@ impl Worker {
     pub(super) async fn resume(mut self) {
         let outcome = match self.shared.notes.plan(self.key) {
             Some(plan) => Box::pin(group::run(&mut self, plan, false)).await,
-            None => self.follow(false).await,
+            None => {
+                self.name = self.shared.leader_name(self.key);
+                self.follow(false).await
+            }
         };
         self.end(outcome).await;
     }
@@ -283,15 +295,23 @@ impl Worker {
             } else {
                 shared.pids.set_member(self.key, pid, true);
             }
+            let is_delayed = found
+                .labels
+                .as_ref()
+                .is_some_and(|it| it.options.delays_checks());
+            if is_delayed && self.status.borrow().since_ms.is_none() {
+                self.report_health(Health::Starting).await;
+            }
             self.status.send_modify(|status| {
                 (status.has_started, status.runs) = (true, true);
-                status.is_healthy |= !found.state.as_ref().is_some_and(health::is_checked);
+                status.is_healthy |=
+                    !is_delayed && !found.state.as_ref().is_some_and(health::is_checked);
             });
             starling_runner::cgroup::make_slice_idle(found.pid);
-            let state = self.apply_inspection(found).await;
+            self.apply_inspection(&found).await;
             let output = self.output.take();
             let output = output.unwrap_or_else(|| Output::from_log(&client, self.target()));
-            let result = self.watch(&client, state).await;
+            let result = self.watch(&client, found).await;
             shared.pids.set_member(self.key, pid, false);
             if matches!(result, WaitResult::Unreachable) {
                 drop(output);
@@ -372,11 +392,11 @@ impl Worker {
     }
 
     /// Applies the container's labels. A container that was reported as lost is reported as found.
-    async fn apply_inspection(&mut self, found: Found) -> Option<ContainerState> {
+    async fn apply_inspection(&mut self, found: &Found) {
         if !self.role.is_leader() {
-            return found.state;
+            return;
         }
-        if let Some(labels) = found.labels {
+        if let Some(labels) = found.labels.clone() {
             self.configure(labels.grace, labels.note, labels.networks);
         }
         if self.shared.is_given_up(self.key) {
@@ -395,7 +415,6 @@ impl Worker {
             let _ = self.shared.events.send(found).await;
             self.shared.set_given_up(self.key, false);
         }
-        found.state
     }
 
     /// The destination of the container's output.
@@ -422,76 +441,6 @@ impl Worker {
             self.shared.warn_once(text).await;
         }
     }
-
-    /// Waits for the container to exit. Resizes it on request, and stops it on request or when it becomes unhealthy.
-    async fn watch(&mut self, client: &RuntimeClient, state: Option<ContainerState>) -> WaitResult {
-        let name = self.name.clone();
-        let mut exit = std::pin::pin!(exits::exit_of(client, &name));
-        let mut health = std::pin::pin!(health::follow(client, &name, state));
-        let mut resizing = std::pin::pin!(resize::follow(client, &name, self.limits.clone()));
-        let mut stop = self.stop.clone();
-        loop {
-            let news = self.stop_outcome.clone();
-            tokio::select! {
-                biased;
-                result = &mut exit => return result,
-                outcome = changed(&mut stop, news.as_ref()) => self.request_stop(client, outcome).await,
-                Some(update) = health.next(), if news.is_none() => {
-                    self.report_health(update.health).await;
-                    if update.health == Health::Unhealthy {
-                        self.request_stop(client, Outcome::Failed(update.reason)).await;
-                    }
-                }
-                never = &mut resizing, if news.is_none() => match never {},
-                () = due(self.kill_at) => {
-                    self.kill_at = None;
-                    exits::signal(client, &self.name, "SIGKILL").await;
-                }
-            }
-        }
-    }
-
-    /// Stores the outcome, and sends the stop signal unless it was sent already.
-    async fn request_stop(&mut self, client: &RuntimeClient, outcome: Outcome) {
-        if self.role != Role::Step {
-            self.shared
-                .notes
-                .change(self.key, |note| note.told = Some(outcome.clone()));
-        }
-        if self.stop_outcome.replace(outcome).is_none() {
-            self.kill_at = Some(Instant::now() + self.grace);
-            let signal = exits::stop_signal(client, &self.name).await;
-            exits::signal(client, &self.name, &signal).await;
-        }
-    }
-
-    /// A task that has started and reports no health counts as healthy, also if it has exited before its first check.
-    async fn report_pending_check(&self) {
-        let client = self.shared.client.borrow().clone();
-        if let Some(client) = client.filter(|_| self.role.is_main())
-            && exits::state_of(&client, &self.name)
-                .await
-                .is_ok_and(|it| health::is_checked(&it))
-        {
-            self.report_health(Health::Starting).await;
-        }
-    }
-
-    async fn report_health(&self, health: Health) {
-        self.status
-            .send_modify(|status| status.is_healthy = health == Health::Healthy);
-        if !self.role.is_main() {
-            return;
-        }
-        let (task, epoch) = self.key;
-        let news = ExecEvent::Health {
-            task,
-            epoch,
-            health,
-        };
-        // Sending fails only if the daemon is shutting down.
-        let _ = self.shared.events.send(news).await;
-    }
 }
 
 /// Waits until a stop is requested.
@@ -507,13 +456,6 @@ async fn changed(stop: &mut watch::Receiver<Option<Outcome>>, known: Option<&Out
     match news.ok().and_then(|news| news.clone()) {
         Some(outcome) => outcome,
         // The sender is gone, so no stop can be requested.
-        None => std::future::pending().await,
-    }
-}
-
-async fn due(at: Option<Instant>) {
-    match at {
-        Some(at) => sleep_until(at).await,
         None => std::future::pending().await,
     }
 }

@@ -1,6 +1,7 @@
 //! Task groups: the parts that containers and processes share. [`supervisor`] runs a group of processes, and
 //! `containers::group` a group of containers.
 
+mod ready_filter;
 pub(crate) mod status;
 pub(crate) mod supervisor;
 
@@ -11,6 +12,8 @@ use starling_runner::protocol::clip;
 use starling_wire::{Outcome, Step};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+
+pub use ready_filter::ReadyFilter;
 
 /// Delay before the first restart of a sidecar. It doubles with each further one.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, stream};
 use starling_api::{ApiError, JobRequest, JobSummary, Permission, UserRole, clipped, codes};
+use starling_request::middlewares::{shared_address, shared_labels};
 use starling_request::spec_from_request;
 use starling_spec::JobSpec;
 use starling_types::JobId;
@@ -27,11 +28,18 @@ struct Names {
     volumes: BTreeSet<String>,
     /// The volumes that a job may write to as a whole.
     whole_volumes: BTreeSet<String>,
+    /// The addresses in its shared middlewares.
+    shared_urls: Vec<String>,
 }
 
 impl Names {
     fn add(&mut self, mut job: JobRequest) {
         self.hosts.extend(hosts::published(&job));
+        let labels = shared_labels(&job.labels).into_iter();
+        let addresses =
+            labels.filter(|it| it.0.to_ascii_lowercase().ends_with(".forwardauth.address"));
+        self.shared_urls
+            .extend(addresses.map(|it| shared_address(&job, it.1.trim())));
         job.count = job.count.max(1);
         let Ok(spec) = spec_from_request(job) else {
             return;
@@ -104,7 +112,19 @@ impl<'a> Checks<'a> {
 
     /// Checks a deployer's job, except for the names of its volumes and networks.
     pub(super) async fn settings(&mut self, spec: &JobSpec) -> Result<(), ApiError> {
-        job::check_settings(self.caller.user(), spec)?;
+        let mut shared_urls = Vec::new();
+        if spec
+            .routes
+            .iter()
+            .any(|it| it.options.forward_auth.is_some())
+        {
+            for project in self.projects().await?.to_vec() {
+                shared_urls.extend_from_slice(
+                    &self.names_of(Jobs::Unfinished, &project).await?.shared_urls,
+                );
+            }
+        }
+        job::check_settings(self.caller.user(), spec, &shared_urls)?;
         self.granted_addresses(spec).await?;
         let hosts: BTreeSet<&String> = spec.published().map(|it| &it.host).collect();
         for host in hosts {

@@ -6,6 +6,7 @@ use starling_api::Permission::{
     Devices, HostMounts, HostNetwork, OtherNetworks, OtherVolumes, Ports, Privileged, Processes,
 };
 use starling_api::{ApiError, Permission, UserView, clipped};
+use starling_spec::options::Storage;
 use starling_spec::runtime::Runtime;
 use starling_spec::runtime_options::RuntimeOptions;
 use starling_spec::{Container, JobSpec};
@@ -21,9 +22,20 @@ const DEFAULT_CPU_SHARES: u32 = 1024;
 type Rule = (&'static str, bool, Permission);
 
 /// Checks the settings of a deployer's job, except for the names of its volumes and networks.
-pub(super) fn check_settings(user: &UserView, spec: &JobSpec) -> Result<(), ApiError> {
+/// `shared_urls` are those of the authentication servers that admins have shared.
+pub(super) fn check_settings(
+    user: &UserView,
+    spec: &JobSpec,
+    shared_urls: &[String],
+) -> Result<(), ApiError> {
     let name = &user.name;
-    let mut rules = job_rules(user, spec);
+    if spec
+        .containers()
+        .any(|it| !it.options().shared_middlewares.is_empty())
+    {
+        return Err(forbidden("only an admin can share middlewares").with_field("labels"));
+    }
+    let mut rules = job_rules(user, spec, shared_urls);
     for container in spec.containers() {
         rules.extend(container_rules(user, container));
     }
@@ -58,7 +70,7 @@ pub(super) fn may_publish(user: &UserView, host: &str) -> bool {
 }
 
 #[rustfmt::skip]
-fn job_rules(user: &UserView, spec: &JobSpec) -> Vec<Rule> {
+fn job_rules(user: &UserView, spec: &JobSpec, shared_urls: &[String]) -> Vec<Rule> {
     let JobSpec {
         container, vm, user: run_as, services, sharing, routes, sizing,
         // Checked by the callers.
@@ -88,7 +100,7 @@ fn job_rules(user: &UserView, spec: &JobSpec) -> Vec<Rule> {
         // It runs in another job, which may have permissions that the user lacks.
         ("target.command", sizing.source.iter().any(|it| !it.command.is_empty()), Privileged),
         // The ingress node requests the URL, and returns the response to the client.
-        ("routes.forward_auth", routes.iter().any(|route| route.options.forward_auth.is_some()), HostNetwork),
+        ("routes.forward_auth", routes.iter().flat_map(|it| &it.options.forward_auth).any(|it| !shared_urls.contains(&it.url)), HostNetwork),
     ]
 }
 
@@ -114,6 +126,8 @@ fn container_rules(user: &UserView, container: &Container) -> Vec<Rule> {
     };
     vec![
         ("volumes", volumes.iter().any(|volume| volume.source.starts_with('/')), HostMounts),
+        // The node mounts it, with its own address.
+        ("volumes", container.options().storage.values().any(|it| !matches!(it, Storage::Memory(_))), HostMounts),
         ("devices", !devices.is_empty(), Devices),
         ("engine.device_requests", !device_requests.is_empty(), Devices),
         ("host_network", *host_network, HostNetwork),
@@ -178,7 +192,7 @@ mod tests {
         user.access.projects = vec!["shop".into()];
         user.access.allow = allow.to_vec();
         user.access.hosts = hosts.iter().map(ToString::to_string).collect();
-        check_settings(&user, spec)
+        check_settings(&user, spec, &["http://shared/".to_owned()])
             .err()
             .map(|error| error.field.unwrap())
     }
@@ -198,6 +212,7 @@ mod tests {
             ("routes.forward_auth", HostNetwork, json!({"routes": [{"publish": "a.example=80", "forward_auth": {"url": "http://auth:9091/"}}]})),
             ("volumes", HostMounts, json!({"volumes": ["/etc:/host:ro"]})),
             ("volumes", HostMounts, json!({"init_steps": step("volumes", json!(["/etc:/host"]))})),
+            ("volumes", HostMounts, json!({"labels": {"starling/storage": r#"{"a": {"remote": {"kind": "nfs", "device": ":/", "options": ""}}}"#}})),
             ("devices", Devices, json!({"devices": ["/dev/dri"]})),
             ("engine.device_requests", Devices, json!({"engine": {"device_requests": [{"count": 1, "capabilities": ["gpu"]}]}})),
             ("host_network", HostNetwork, json!({"host_network": true})),
@@ -222,6 +237,10 @@ mod tests {
         }
         let ordinary = json!({"ports": ["0:80"], "user": "root", "volumes": ["shop_data:/data"], "apart": ["db", "shop/web"]});
         assert_eq!(refused_key(&container(ordinary), &[], &[]), None);
+        let protected = json!({"routes": [{"publish": "a.example=80", "forward_auth": {"url": "http://shared/"}}]});
+        assert_eq!(refused_key(&container(protected), &[], &["a.example"]), None);
+        let sharing = json!({"labels": {"starling/shared_middlewares": r#"["auth"]"#}});
+        assert_eq!(refused_key(&container(sharing), Permission::ALL, &["*"]).unwrap(), "labels");
         assert_eq!(refused_key(&container(json!({"name": "bank/db"})), Permission::ALL, &[]).unwrap(), "name");
     }
 

@@ -18,6 +18,8 @@ pub struct ProjectChange {
     /// With an author, the change is recorded as a revision.
     pub author: Option<String>,
     pub source: Option<Digest>,
+    /// The time of the revision on which the source builds, or 0 if there was none.
+    pub merges: Option<u64>,
     /// The revision from which the jobs are. They have their images already.
     pub restores: Option<u32>,
 }

@@ -72,6 +72,7 @@ async fn declare(
         keep_images: request.keep_images,
         stop: request.stop,
         prune: request.prune,
+        merges: request.merges,
         ..ProjectChange::default()
     };
     let mut checks = Checks::new(&app, &caller);

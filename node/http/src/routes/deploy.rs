@@ -1,6 +1,6 @@
 //! Plans and applies pasted files, takes projects down, and exports jobs.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::Json;
 use axum::extract::State;
@@ -240,7 +240,22 @@ async fn parse(
 ) -> Result<(Source, Operation), ApiError> {
     let mut operation = app.deployments.admit(caller)?;
     caller.acts_on(request.project.clone().unwrap_or_default());
-    let source = app.reader.read(request).await?.map_err(api_error)?;
+    let request = Arc::new(request);
+    let needs = app.reader.needs(&request).await?;
+    needs
+        .projects
+        .iter()
+        .try_for_each(|project| caller.require_project(project))?;
+    let deployer = Deployer {
+        client: &operation.client,
+        progress: &drop,
+    };
+    let state = deployer
+        .cluster_state(&needs)
+        .await
+        .map_err(|error| api_error(error.into()))?;
+    operation.memory = Some(app.memory.reserve(caller.name(), state.size())?);
+    let source = app.reader.read(&request, state).await?.map_err(api_error)?;
     // Planning copies the jobs.
     operation.memory = Some(app.memory.reserve(caller.name(), 2 * source.size())?);
     let projects: Vec<_> = source.projects.iter().map(String::as_str).collect();

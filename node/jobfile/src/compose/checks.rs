@@ -15,6 +15,8 @@ use crate::validation::checkable;
 
 /// Replaces an invalid image name while the other fields are validated.
 const VALID_IMAGE: &str = "image";
+/// Words of programs whose members register each other under the source addresses of their connections.
+const ADDRESS_USERS: [&str; 4] = ["-sentinel", "/sentinel", "cluster-enabled", "redis-cluster"];
 /// The steps that one more validation of an empty job takes.
 const REPEAT_STEPS: usize = 500;
 
@@ -107,6 +109,28 @@ pub(super) fn warn(all: &[Service<'_>], problems: &mut Problems) {
     warn_of_names(all, &references, problems);
     warn_of_volumes(all, &mut problems.warnings);
     warn_of_gpus(all, &mut problems.warnings);
+    all.iter().for_each(|it| warn_of_behaviour(it, problems));
+}
+
+/// Warns about a service whose container is treated differently than under Compose.
+fn warn_of_behaviour(service: &Service<'_>, problems: &mut Problems) {
+    let job = &service.job;
+    let is_checked = job
+        .health
+        .as_ref()
+        .is_some_and(|it| it.test.first().is_none_or(|kind| kind != "NONE"));
+    // Swarm stops such a container too.
+    if is_checked && service.node.get("deploy").is_none() {
+        problems.warn(service.line("healthcheck"), "`healthcheck` stops a container that fails it, and its `restart` policy applies; Compose only marks it");
+    }
+    let mut words = job
+        .image
+        .iter()
+        .chain(&job.command)
+        .chain(job.entrypoint.iter().flatten());
+    if words.any(|it| ADDRESS_USERS.iter().any(|word| it.contains(word))) {
+        problems.warn(service.key.line, "this `command` or `image` identifies peers by address, but connections by name come from the network's gateway; let each member announce its name, see docs/limits.md");
+    }
 }
 
 /// A service, another one that it appears to refer to by name, and the place of that name.

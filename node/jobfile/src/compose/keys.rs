@@ -2,8 +2,10 @@
 //! the name of a top-level entry.
 
 /// Keys that only describe something, and are skipped silently.
-pub(super) const DESCRIPTIVE: [&str; 7] = [
+pub(super) const DESCRIPTIVE: [&str; 9] = [
     "version",
+    "attach",
+    "develop",
     "ports.name",
     "ports.app_protocol",
     "volumes.consistency",
@@ -12,7 +14,6 @@ pub(super) const DESCRIPTIVE: [&str; 7] = [
     "networks.NAME.attachable",
 ];
 
-const LOGS: &str = "output is stored for `starling logs`";
 const BACKOFF: &str = "the restart delay backs off automatically and shrinks after a long run";
 const OWNER: &str =
     "the file is owned by the service's `user` if that is numeric, otherwise by root";
@@ -20,17 +21,13 @@ const LABELS: &str = "only containers have labels";
 const ORDER: &str = "the container runtime chooses the order of networks and the default route";
 pub(super) const RELABEL: &str =
     "on nodes with SELinux, label the directory with `chcon -Rt container_file_t`";
-pub(super) const POPULATED: &str = "a new volume is populated from the image";
 pub(super) const PROPAGATION: &str = "later mounts on the node are not visible in the container";
 
 /// Keys that are skipped with a warning, each with its reason.
 #[rustfmt::skip]
-pub(super) const IGNORED: [(&str, &str); 28] = [
+pub(super) const IGNORED: [(&str, &str); 24] = [
     ("annotations", "annotations are not passed to the container runtime"),
-    ("attach", LOGS),
-    ("logging", LOGS),
-    ("develop", "it only applies to `docker compose watch`"),
-    ("expose", "containers on the same network can reach all of each other's ports"),
+    ("logging", "output is stored for `starling logs`"),
     ("mem_swappiness", "tasks have no swap unless `memswap_limit` is set"),
     ("depends_on.restart", "a service keeps running when a dependency restarts"),
     ("deploy.endpoint_mode", "there are no virtual addresses"),
@@ -41,7 +38,6 @@ pub(super) const IGNORED: [(&str, &str); 28] = [
     ("deploy.update_config.max_failure_ratio", "an update continues only while every new task becomes ready"),
     ("ports.mode", "the port is published only on the node that runs the task"),
     ("volumes.bind.selinux", RELABEL),
-    ("volumes.volume.nocopy", POPULATED),
     ("configs.uid", OWNER),
     ("configs.gid", OWNER),
     ("secrets.uid", OWNER),
@@ -66,7 +62,7 @@ pub(super) const REMEDIES: [(&str, &str); 8] = [
     ("cpu_count", "use `cpus`"),
     ("networks.NAME.driver", "create the network in the container runtime, and declare it as `external`"),
     ("volumes.NAME.driver", "mount the storage on the nodes, and use a bind mount"),
-    ("volumes.NAME.driver_opts", "mount the storage on the nodes, and use a bind mount"),
+    ("volumes.NAME.driver_opts", "use the type nfs or cifs, or mount the storage on the nodes and use a bind mount"),
 ];
 
 pub(super) fn is_descriptive(path: &str) -> bool {

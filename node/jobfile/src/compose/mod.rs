@@ -18,6 +18,7 @@ mod env_file;
 mod environment;
 mod groups;
 mod health;
+mod hooks;
 mod keys;
 mod load;
 mod merge;
@@ -33,6 +34,7 @@ pub(crate) mod routers;
 mod security;
 mod service;
 mod sizing;
+mod templates;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -79,6 +81,9 @@ pub struct Asked<'a> {
     pub env_files: &'a [PathBuf],
     /// Whether the text comes from another machine, so that no local file or environment variable may be read.
     pub pasted: bool,
+    /// The keys and kinds whose differences the user accepts.
+    pub ignore: &'a [String],
+    pub cluster: Option<&'a crate::cluster_state::ClusterState>,
 }
 
 fn process_variable(name: &str) -> Option<String> {
@@ -121,11 +126,43 @@ pub fn parse(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJobs, Jo
         .warnings
         .into_iter()
         .partition(|it| it.same_node_only);
-    let shown = |(place, text)| format!("{place}: {text}");
-    warnings.extend(located(others).map(shown));
-    (desired.warnings, desired.apart) = (warnings, located(apart).map(shown).collect());
+    let is_accepted = |text: &str| {
+        asked.ignore.iter().any(|key| {
+            ['`', ':']
+                .iter()
+                .any(|end| text.contains(&format!("`{key}{end}")))
+        })
+    };
+    warnings.extend(once_per_cause(
+        located(others).filter(|it| !is_accepted(&it.1)),
+    ));
+    (desired.warnings, desired.apart) = (warnings, once_per_cause(located(apart)));
     desired.size = budget.size();
     Ok(desired)
+}
+
+/// Shows each text at its first place.
+fn once_per_cause(warnings: impl Iterator<Item = (String, String)>) -> Vec<String> {
+    let mut causes = BTreeMap::<String, (usize, String, usize)>::new();
+    for (at, (place, text)) in warnings.enumerate() {
+        causes
+            .entry(text)
+            .and_modify(|it| it.2 += 1)
+            .or_insert((at, place, 0));
+    }
+    let shown = causes
+        .into_iter()
+        .map(|(text, (at, place, others))| (at, format!("{place}: {text}{}", elsewhere(others))));
+    shown.collect::<BTreeMap<_, _>>().into_values().collect()
+}
+
+/// The end of a warning that applies to other places too.
+pub(crate) fn elsewhere(others: usize) -> String {
+    match others {
+        0 => String::new(),
+        1 => " (and in 1 other place)".to_owned(),
+        _ => format!(" (and in {others} other places)"),
+    }
 }
 
 /// Parses the text of an environment file that may use no other variables.
@@ -197,6 +234,7 @@ fn convert(
     context: &mut FileContext<'_>,
 ) -> (DesiredJobs, Problems) {
     let mut problems = Problems::new(&context.budget);
+    problems.ignored = asked.ignore.iter().cloned().collect();
     let roots = files
         .iter()
         .map(|(name, text)| context.parse(name, text, scope.clone()));

@@ -5,9 +5,10 @@ use std::path::{Component, PathBuf};
 
 use starling_api::JobRequest;
 use starling_spec::CopyPolicy;
+use starling_spec::options::{ContainerOptions, REMOTE_KINDS, Storage};
 
 use super::context::FileContext;
-use super::keys::{POPULATED, PROPAGATION, RELABEL};
+use super::keys::{PROPAGATION, RELABEL};
 use super::load::{Definition, Section};
 use super::problems::Problems;
 use super::read::{boolean, bytes, external, items, options, scalar, unknown};
@@ -22,6 +23,8 @@ pub(super) struct VolumeOptions {
     /// The copy policy, and whether it has `partition: keep`.
     copies: Option<(CopyPolicy, bool)>,
     is_without_backup: bool,
+    /// A file server, from `driver_opts`.
+    storage: Option<Storage>,
 }
 
 /// An entry of a service's `volumes`.
@@ -34,6 +37,7 @@ struct Mount {
     /// Whether a missing host directory is an error.
     must_exist: bool,
     subpath: Option<String>,
+    no_copy: bool,
     tmpfs_options: Vec<String>,
 }
 
@@ -54,7 +58,7 @@ pub(super) fn mount(
     file_context: &FileContext<'_>,
     problems: &mut Problems,
 ) -> Option<(usize, String)> {
-    let mut local = None;
+    let (mut local, mut options) = (None, ContainerOptions::of(&job.labels));
     for node in problems.check(items(node, "`volumes`")).unwrap_or_default() {
         if !problems.budget.holds() {
             break;
@@ -73,6 +77,27 @@ pub(super) fn mount(
                 let written = std::mem::replace(source, path);
                 local.get_or_insert((node.line, written));
             }
+            let own = mount
+                .source
+                .as_ref()
+                .and_then(|key| volumes.get(key.as_str()))
+                .filter(|_| mount.kind == Kind::Volume);
+            if let Some((
+                name,
+                VolumeOptions {
+                    storage: Some(storage),
+                    ..
+                },
+            )) = own
+                && problems.budget.take_copy(storage)
+            {
+                options.storage.insert(name.clone(), storage.clone());
+            }
+            options.no_copy.extend(
+                mount
+                    .no_copy
+                    .then(|| mount.target.trim_end_matches('/').to_owned()),
+            );
             add(job, mount, volumes).map_err(|text| Fault::new(node.line, text))
         });
         problems.check(added);
@@ -80,6 +105,9 @@ pub(super) fn mount(
         problems
             .budget
             .take(job.volumes[before..].iter().map(String::capacity).sum());
+    }
+    if !options.storage.is_empty() || !options.no_copy.is_empty() {
+        options.write(&mut job.labels);
     }
     local
 }
@@ -112,6 +140,15 @@ fn add(job: &mut JobRequest, mut mount: Mount, volumes: &Volumes<'_>) -> Result<
             (source, &None)
         }
         (Kind::Volume, Some(key)) => match volumes.get(key.as_str()) {
+            Some((
+                name,
+                VolumeOptions {
+                    storage: Some(_), ..
+                },
+            )) => {
+                options.push("scope=task".to_owned());
+                (name, &None)
+            }
             Some((name, own)) => {
                 options.extend(own.is_without_backup.then(|| "backup=false".to_owned()));
                 (name, &own.copies)
@@ -201,7 +238,7 @@ fn short_volume(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
             }
             // These options are defaults or apply only to other platforms.
             "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
-            "nocopy" => problems.warn(at, format!("`nocopy` has no effect: {POPULATED}")),
+            "nocopy" => mount.no_copy = true,
             "shared" | "rshared" => {
                 problems.refuse(
                     at,
@@ -271,7 +308,7 @@ fn mount_option(
     match key {
         ("bind", "create_host_path") => mount.must_exist = !boolean(node)?,
         ("bind", "propagation") => return Ok(propagation(node.line, &scalar(node)?, problems)),
-        ("volume", "nocopy") if !boolean(node)? => {}
+        ("volume", "nocopy") => mount.no_copy = boolean(node)?,
         ("volume", "subpath") => mount.subpath = Some(scalar(node)?),
         ("tmpfs", "size") => mount
             .tmpfs_options
@@ -284,7 +321,7 @@ fn mount_option(
     Ok(true)
 }
 
-/// Parses the top-level volumes. Drivers and options are rejected, except for a local bind, because ignoring them would
+/// Parses the top-level volumes. Drivers and options are rejected, except for a bind or a file server: ignoring them would
 /// give a different volume.
 pub(super) fn declared<'a>(
     definitions: &'a Section,
@@ -294,6 +331,7 @@ pub(super) fn declared<'a>(
     let mut volumes = Volumes::new();
     for Definition { key, node, .. } in definitions.iter() {
         let (mut name, mut is_external, mut bound) = (None, false, None);
+        let mut storage = None;
         problems.section(node, &format!("volumes.{}", key.text), |key, node, _| {
             match key {
                 "name" => name = Some(scalar(node)?),
@@ -304,7 +342,10 @@ pub(super) fn declared<'a>(
                 "driver" if ["local", "default"].contains(&scalar(node)?.as_str()) => {}
                 "driver_opts" => match folder(node)? {
                     Some(directory) => bound = directory,
-                    None => return Ok(false),
+                    None => {
+                        storage = file_server(node)?;
+                        return Ok(storage.is_some());
+                    }
                 },
                 _ => return Ok(false),
             }
@@ -326,7 +367,10 @@ pub(super) fn declared<'a>(
             &key.text,
             (
                 name,
-                problems.check(volume_options(node)).unwrap_or_default(),
+                VolumeOptions {
+                    storage,
+                    ..problems.check(volume_options(node)).unwrap_or_default()
+                },
             ),
         );
     }
@@ -359,6 +403,18 @@ fn volume_options(node: &Node) -> Result<VolumeOptions, Fault> {
     let policy = policy.map_err(|error| Fault::new(section.line, error.to_string()))?;
     all.copies = policy.1.zip(Some(policy.2));
     Ok(all)
+}
+
+/// Returns the share that the `local` driver's options mount, if they do.
+fn file_server(node: &Node) -> Result<Option<Storage>, Fault> {
+    let [kind, device, options] =
+        ["type", "device", "o"].map(|key| node.get(key).map_or(Ok(String::new()), scalar));
+    let (kind, device, options) = (kind?, device?, options?);
+    Ok(REMOTE_KINDS.contains(&&*kind).then_some(Storage::Remote {
+        kind,
+        device,
+        options,
+    }))
 }
 
 /// Returns the host directory that the `local` driver's options bind. Returns `Some(None)` if the options bind nothing,

@@ -27,6 +27,26 @@ pub(super) fn ports(node: &Node, problems: &mut Problems) -> Result<Vec<String>,
     Ok(ports)
 }
 
+/// Returns the entries of `expose`, each as `PORT/PROTOCOL`.
+pub(super) fn exposed(node: &Node, problems: &mut Problems) -> Result<Vec<String>, Fault> {
+    let mut ports = Vec::new();
+    for node in items(node, "`expose`")? {
+        let range = short_port(&scalar(node)?).map_err(|problem| Fault::new(node.line, problem))?;
+        let protocol = if range.protocol.is_empty() {
+            "/tcp"
+        } else {
+            &range.protocol
+        };
+        if problems
+            .budget
+            .take_each(range.inside.len(), 4 * protocol.len())
+        {
+            ports.extend(range.inside.clone().map(|port| format!("{port}{protocol}")));
+        }
+    }
+    Ok(ports)
+}
+
 /// The ports of one entry.
 struct Range {
     /// Empty, or ends with `:`.
@@ -81,6 +101,7 @@ fn short_port(text: &str) -> Result<Range, String> {
     };
     let (outside, inside) = numbers.rsplit_once(':').unwrap_or(("", numbers));
     let (address, outside) = match outside.rsplit_once(':') {
+        Some(("", outside)) => (String::new(), outside),
         Some((address, outside)) => (format!("{address}:"), outside),
         None => (String::new(), outside),
     };

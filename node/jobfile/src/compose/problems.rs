@@ -15,6 +15,8 @@ pub(super) struct Problems {
     /// Lines whose variables could not be substituted. Further errors on them would only be consequences.
     unfilled: BTreeSet<usize>,
     pub(super) budget: Budget,
+    /// The paths of the unsupported keys that the user has accepted.
+    pub(super) ignored: BTreeSet<String>,
 }
 
 impl Problems {
@@ -24,6 +26,7 @@ impl Problems {
             warnings: Vec::new(),
             unfilled: BTreeSet::new(),
             budget: budget.clone(),
+            ignored: BTreeSet::new(),
         }
     }
 
@@ -88,6 +91,9 @@ impl Problems {
     /// Refuses the key at `path`, unless it is on the list of harmless keys.
     pub(super) fn unimplemented(&mut self, key: &Key, node: &Node, path: &str) {
         let at = line(key, node);
+        if self.ignored.contains(path) {
+            return;
+        }
         if let Some(reason) = keys::find(&keys::IGNORED, path) {
             self.warn(at, format!("`{path}` has no effect: {reason}"));
         } else if let Some(remedy) = keys::find(&keys::REMEDIES, path) {

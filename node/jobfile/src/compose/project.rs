@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem::take;
 
 use starling_api::RuntimeRequest;
+use starling_request::middlewares::shared_labels;
 
 use super::contents::{self, Kind};
 use super::context::FileContext;
@@ -72,6 +73,7 @@ pub(super) fn jobs(
     let mut all = groups::combine(all, problems);
     for group in all.iter_mut().filter(|it| !it.job.sidecars.is_empty()) {
         if problems.errors.is_empty() {
+            crate::options::lift(&mut group.job);
             checks::validate(group, problems);
         }
     }
@@ -174,8 +176,15 @@ fn services<'a>(
     for service in &mut all {
         service.labels.extend(service.job.labels.clone());
         add_exposed_port(service);
+        // Other projects read them from the job, which lacks `deploy.labels`.
+        service.job.labels.extend(
+            shared_labels(&service.labels)
+                .into_iter()
+                .filter(|it| it.0.starts_with("traefik.")),
+        );
     }
-    let routers = Routers::new(all.iter().map(|service| &service.labels), &context.budget);
+    let mut routers = Routers::new(all.iter().map(|service| &service.labels), &context.budget);
+    routers.add_shared(asked.cluster.iter().flat_map(|it| &it.middlewares));
     for service in &mut all {
         let job = &mut service.job;
         job.project.clone_from(&context.project);

@@ -228,6 +228,13 @@ impl Routers {
         }
     }
 
+    /// Adds the middlewares that other projects share, unless the file has its own of the same name.
+    pub(super) fn add_shared<'a>(&mut self, all: impl IntoIterator<Item = &'a Labels>) {
+        for (name, settings) in Self::new(all, &self.budget).middlewares {
+            self.middlewares.entry(name).or_insert(settings);
+        }
+    }
+
     /// The first router that [overrides](Router::overrides) `router`.
     fn overriding(&self, router: &Router) -> Option<&Router> {
         let names = router.names.iter().flatten();
@@ -331,6 +338,13 @@ impl Routers {
         }
         job.publish.sort();
         job.publish.dedup();
+        let mut names = job
+            .publish
+            .iter()
+            .chain(job.routes.iter().map(|it| &it.publish));
+        if names.any(|it| !it.contains('=')) && !has_one_port(job) {
+            crate::options::edit(job, |it| it.image_port = true);
+        }
         warnings.extend(
             refused
                 .into_iter()
@@ -409,7 +423,7 @@ impl Routers {
         problems.is_empty().then_some(routes).ok_or(problems)
     }
 
-    /// Sets the protocol of the router's service, and returns its port as `=PORT`. Empty means the job's only port.
+    /// Sets the protocol of the router's service, and returns its port as `=PORT`. Empty means the job's only port, or else the image's.
     fn backend(
         &self,
         router: &Router,
@@ -448,12 +462,19 @@ impl Routers {
                 _ => return Err(format!("`{key}={value}` is not supported")),
             }
         }
-        let tcp = job.ports.iter().filter(|port| !port.ends_with("/udp"));
-        if port.is_empty() && tcp.count() != 1 {
+        if port.is_empty() && !has_one_port(job) && job.host_network == Some(true) {
             return Err("its port is unknown without the label traefik.http.services.NAME.loadbalancer.server.port".to_owned());
         }
         Ok(port)
     }
+}
+
+fn has_one_port(job: &JobRequest) -> bool {
+    job.ports
+        .iter()
+        .filter(|port| !port.ends_with("/udp"))
+        .count()
+        == 1
 }
 
 /// The reason why the daemon would refuse a route, if any.

@@ -5,14 +5,17 @@ use std::path::Path;
 
 use starling_api::{JobRequest, PullPolicy, RuntimeRequest};
 use starling_spec::Port;
+use starling_spec::options::ContainerOptions;
+use starling_spec::runtime::is_host;
 
 use super::build::{build, is_remote};
 use super::context::FileContext;
 use super::depends::{Dependency, depends_on};
 use super::deploy::{architecture, cpus, deploy, devices};
 use super::health::healthcheck;
+use super::hooks::hooks;
 use super::merge::one_or_more;
-use super::ports::ports;
+use super::ports::{exposed, ports};
 use super::problems::Problems;
 use super::read::{
     boolean, bytes, command, limit, map, memory, number, options, pairs, scalar, span, texts,
@@ -20,7 +23,7 @@ use super::read::{
 };
 use super::restart::restart;
 use super::yaml::{Fault, Key, Node, Value};
-use super::{environment, security, sizing};
+use super::{environment, security, sizing, templates};
 use crate::desired_jobs::{Build, InlineSecret};
 
 /// Default for `stop_grace_period`.
@@ -31,6 +34,8 @@ pub(super) struct Service<'a> {
     pub(super) key: &'a Key,
     pub(super) node: &'a Node,
     pub(super) job: JobRequest,
+    /// They become labels of the job once those have been read.
+    pub(super) options: ContainerOptions,
     pub(super) dependencies: Vec<Dependency>,
     /// Aliases that `links` gives to other services.
     pub(super) links: Vec<Link>,
@@ -88,6 +93,7 @@ pub(super) fn service<'a>(
         key: name,
         node,
         job: JobRequest::new([""; 0]),
+        options: ContainerOptions::default(),
         dependencies: Vec::new(),
         links: Vec::new(),
         each_node: false,
@@ -108,6 +114,9 @@ pub(super) fn service<'a>(
             continue;
         }
         let is_implemented = field(&mut service, &key.text, node, file_context, problems);
+        if is_implemented.is_err() && problems.ignored.contains(&key.text) {
+            continue;
+        }
         if problems.check(is_implemented) == Some(false) {
             problems.unimplemented(key, node, &key.text);
         }
@@ -119,7 +128,12 @@ pub(super) fn service<'a>(
     sizing::apply(&mut service.job, node, problems);
     service.job.env = environment::variables(node, file_context, problems);
     service.job.labels = environment::labels(node, file_context, problems);
+    templates::apply(&mut service, problems);
     finish(&mut service, problems);
+    // Labels that the file sets itself, as an exported job has them, remain.
+    let mut options = BTreeMap::new();
+    service.options.write(&mut options);
+    service.job.labels.append(&mut options);
     service
 }
 
@@ -171,6 +185,15 @@ fn finish(service: &mut Service<'_>, problems: &mut Problems) {
         // A swap limit requires a memory limit.
         engine.memory_swap = None;
     }
+    // Docker resolves it too.
+    let hostname = job
+        .hostname
+        .as_ref()
+        .filter(|it| is_host(it) && !service.aliases.contains(it));
+    service.aliases.extend(hostname.cloned());
+    if !service.options.pre_stop.is_empty() && service.node.get("stop_grace_period").is_none() {
+        problems.warn(name.line, "`pre_stop` counts towards `stop_grace_period`, which is 10s; set that to the time of both");
+    }
     let replicas = job.max_count.unwrap_or(job.count);
     let is_fixed = |port: &&String| port.parse::<Port>().is_ok_and(|port| port.host != 0);
     if replicas > 1
@@ -221,6 +244,16 @@ fn field(
         "cap_drop" => job.cap_drop = texts(node)?,
         "security_opt" => security::options(job, node)?,
         "hostname" => job.hostname = Some(scalar(node)?),
+        "domainname" => service.options.domain = scalar(node)?,
+        "expose" => service.options.expose.extend(exposed(node, problems)?),
+        "post_start" => service.options.post_start = hooks(node, key, problems)?,
+        "pre_stop" => service.options.pre_stop = hooks(node, key, problems)?,
+        "x-share-middlewares" => service.options.shared_middlewares.extend(texts(node)?),
+        // These drivers only store the output on the node.
+        "logging" => {
+            let driver = node.get("driver").map(scalar).transpose()?;
+            return Ok(driver.is_none_or(|it| ["json-file", "local"].contains(&&*it)));
+        }
         "extra_hosts" => job.extra_hosts = extra_hosts(node)?,
         "init" => job.init = Some(boolean(node)?),
         "network_mode" => match scalar(node)?.as_str() {
@@ -250,8 +283,7 @@ fn field(
         "platform" => job.constraints.extend(platform(node)?),
         "container_name" => {
             service.aliases.push(scalar(node)?);
-            let text =
-                "`container_name` only sets a network alias: containers are named after their task";
+            let text = "`container_name` only sets a network alias: containers are named PROJECT-SERVICE-NUMBER";
             problems.warn(node.line, text);
         }
         "x-address" => {

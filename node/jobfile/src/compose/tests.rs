@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+mod behaviour;
 mod files;
 mod groups;
 mod keys;
@@ -177,7 +178,7 @@ networks:
     assert_eq!(health.timeout, Some(Quantity::Text("90000ms".into())));
     assert_eq!(migrate.networks["proxy"], ["migrate"]);
     let lines: Vec<usize> = warnings.iter().map(|warning| warning.line).collect();
-    assert_eq!(lines, [9, 34, 32, 9], "{warnings:?}");
+    assert_eq!(lines, [9, 34, 32, 9, 40], "{warnings:?}");
 }
 
 #[test]

@@ -117,7 +117,7 @@ impl Node {
     }
 
     /// Returns the value of a key of a map, unless it is empty.
-    pub(super) fn get(&self, name: &str) -> Option<&Self> {
+    pub(crate) fn get(&self, name: &str) -> Option<&Self> {
         let Value::Map(map) = &self.value else {
             return None;
         };

@@ -1,22 +1,57 @@
-//! ConfigMaps, Secrets and the fields of a pod, as environment variables and as files.
+//! ConfigMaps and Secrets, as environment variables and as files.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use data_encoding::BASE64;
-use starling_api::{InlineFile, Quantity};
+use starling_api::InlineFile;
 use starling_spec::job::MAX_SPEC_BYTES;
 
 use super::field::Field;
-use super::objects::{Object, descriptive};
+use super::objects::{Object, Objects};
 use super::pod::Template;
 use crate::budget::{FILE, VALUE};
-use crate::desired_jobs::SecretPlace;
+use crate::desired_jobs::{DesiredJobs, SecretPlace};
 
 /// The entries of a ConfigMap or Secret.
 pub(super) type Data = BTreeMap<String, Vec<u8>>;
 /// The files of a volume by relative path. A file from a Secret has the name of its value.
 pub(super) type Files = BTreeMap<String, (InlineFile, Option<String>)>;
+
+/// Begins the text that stands for a value of a stored Secret.
+pub(super) const HIDDEN: &str = "<hidden by Starling: ";
+
+/// The text that stands for the value with this name.
+pub(super) fn hidden_value(name: &str) -> String {
+    format!("{HIDDEN}{name}>")
+}
+
+/// The name of the first hidden value in a text.
+pub fn hidden_secret(text: &str) -> Option<&str> {
+    text.split_once(HIDDEN)?.1.split('>').next()
+}
+
+/// The error for a job that needs a hidden value itself.
+pub fn needs_value(name: &str) -> String {
+    format!(
+        "the job needs the value of `{name}`, which the stored manifests lack; add the manifest of its Secret with another `-f`"
+    )
+}
+
+/// Reads a Secret. Its values are stored, because the workloads of a later command may use them.
+pub(super) fn keep_secret(objects: &Objects<'_>, secret: &Object<'_>, desired: &mut DesiredJobs) {
+    for (key, value) in objects.data(secret).iter().filter(|_| !secret.is_stored()) {
+        if secret
+            .root
+            .take(2 * VALUE + secret.project.len() + secret.name.len() + key.len() + value.len())
+        {
+            desired.merged.secret_values.insert(
+                (secret.project.to_owned(), format!("{}.{key}", secret.name)),
+                value.clone(),
+            );
+        }
+    }
+}
 
 /// Decodes a ConfigMap or Secret.
 pub(super) fn data(object: &Object<'_>) -> Data {
@@ -38,6 +73,15 @@ pub(super) fn data(object: &Object<'_>) -> Data {
     }
     for entry in object.root.get(plain).entries() {
         data.insert(entry.key.to_owned(), entry.string().into());
+    }
+    if object.kind == "Secret" && object.is_stored() {
+        for (key, value) in data.iter_mut().take_while(|it| {
+            object
+                .root
+                .take(HIDDEN.len() + object.name.len() + it.0.len())
+        }) {
+            *value = hidden_value(&format!("{}.{key}", object.name)).into();
+        }
     }
     if object.root.get("sops").exists() {
         object
@@ -139,84 +183,10 @@ impl<'a> Template<'a> {
         if source.get("resourceFieldRef").exists() {
             return self.resource(source.get("resourceFieldRef"), container);
         }
-        self.field(source.get("fieldRef").get("fieldPath").required())
-    }
-
-    fn field(&self, field: Field<'a>) -> Option<String> {
-        let path = field.text()?;
-        for prefix in ["metadata.labels", "metadata.annotations"] {
-            let Some(rest) = path.strip_prefix(prefix) else {
-                continue;
-            };
-            let pairs = match prefix {
-                "metadata.labels" => field
-                    .budget()
-                    .take_copy(&self.labels)
-                    .then(|| self.labels.clone())?,
-                _ => descriptive(self.metadata.get("annotations"))
-                    .map(|it| (it.key.to_owned(), it.string().to_owned()))
-                    .collect(),
-            };
-            return Some(match rest.trim_matches(['[', ']', '\'', '"']) {
-                "" => pairs
-                    .iter()
-                    .map(|(key, value)| format!("{key}={value:?}\n"))
-                    .collect(),
-                key => pairs.get(key).cloned().unwrap_or_default(),
-            });
-        }
-        let node = self.spec.get("nodeName").text();
-        let node = node.or_else(|| {
-            self.spec
-                .get("nodeSelector")
-                .get("kubernetes.io/hostname")
-                .text()
-        });
-        let value = match path {
-            "metadata.name" => Some(self.name.as_str()).filter(|_| self.is_single),
-            "metadata.namespace" => Some(self.object.namespace),
-            "spec.serviceAccountName" => self
-                .spec
-                .get("serviceAccountName")
-                .text()
-                .or(Some("default")),
-            "spec.nodeName" => node,
-            _ => None,
-        };
-        value.map(str::to_owned).or_else(|| {
-            field.refused(format!(
-                "`fieldPath: {path}` is not supported, because the value is not known before the task starts; set a \
-                 `value`, or use `hostname` or `hostname -i` in the container's command"
-            ))
-        })
-    }
-
-    /// Resolves `resourceFieldRef`. The amount is rounded up to a multiple of the divisor.
-    fn resource(&self, reference: Field<'a>, own: Field<'a>) -> Option<String> {
-        let named = reference.get("containerName").text();
-        let mut all = self.containers();
-        let container = all.find(|it| named == it.get("name").text()).unwrap_or(own);
-        let divisor = reference
-            .get("divisor")
-            .text()
-            .filter(|text| *text != "0")
-            .unwrap_or("1");
-        let path = reference.get("resource").required().text()?;
-        let (section, name) = path.split_once('.').unwrap_or_default();
-        let parse = |text: &str| match name {
-            "cpu" => Quantity::from(text).cpu_millis(name).ok().map(u64::from),
-            _ => Quantity::from(text).disk(name).ok(),
-        };
-        let resources = container.get("resources");
-        let amount = resources.get(section).get(name).text();
-        let amount = amount.or_else(|| resources.get("limits").get(name).text());
-        match (amount.and_then(parse), parse(divisor).filter(|it| *it > 0)) {
-            (Some(amount), Some(divisor)) => Some(amount.div_ceil(divisor).to_string()),
-            (None, _) if section == "requests" => Some("0".to_owned()),
-            _ => reference.refused(format!(
-                "`{path}` is not set, or the divisor is invalid; set it in `resources`"
-            )),
-        }
+        self.field(
+            source.get("fieldRef").get("fieldPath").required(),
+            !container.exists(),
+        )
     }
 
     /// Returns the files of a `configMap`, `secret`, `downwardAPI` or `projected` volume.
@@ -284,7 +254,7 @@ impl<'a> Template<'a> {
                     );
                 }
             }
-            _ => source.refuse(format!(
+            _ => source.unsupported(format!(
                 "`{}` is not supported: Starling has no Kubernetes API; remove it",
                 source.key
             )),

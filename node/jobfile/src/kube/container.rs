@@ -60,8 +60,9 @@ pub(super) fn container<'a>(
         pod.spec.get("securityContext"),
     );
     probes::apply(&mut job, container, &pod.ports());
-    probes::lifecycle(&mut job, container.get("lifecycle"));
-    volumes.mount(pod, &mut job, container);
+    probes::lifecycle(&mut job, container.get("lifecycle"), &pod.ports());
+    super::mounts::add(volumes, pod, &mut job, container);
+    crate::options::edit(&mut job, |it| it.placeholders = pod.placeholders.take());
     job
 }
 

@@ -11,6 +11,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use super::harmless;
+use super::merge::Origin;
 use crate::budget::{Budget, ITEMS_PER_STEP, VALUE};
 use crate::compose::yaml::{Key, Node, Value};
 
@@ -26,10 +27,24 @@ pub(super) struct Report {
     /// The values that were read, by address.
     usage: RefCell<BTreeMap<*const Node, Usage>>,
     pub(super) errors: RefCell<BTreeSet<Message>>,
-    pub(super) warnings: RefCell<BTreeSet<Message>>,
+    /// The places of each cause.
+    pub(super) warnings: RefCell<BTreeMap<String, BTreeSet<Message>>>,
+    /// The origin of each file.
+    pub(super) origins: Vec<Origin>,
     pub(super) budget: Budget,
     /// The file and the line at which the budget was found to be exceeded.
     pub(super) excess_place: OnceCell<(usize, usize)>,
+}
+
+impl Report {
+    /// The state of another run over the same files, within the same budget.
+    pub(super) fn beside(other: &Self) -> Self {
+        Self {
+            origins: other.origins.clone(),
+            budget: other.budget.clone(),
+            ..Self::default()
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +99,17 @@ impl<'a> Field<'a> {
             excess_place.get_or_init(|| (self.file, self.line));
         }
         holds
+    }
+
+    pub(super) fn origin(self) -> &'a Origin {
+        &self.report.origins[self.file]
+    }
+
+    /// Whether this is a value of a stored Secret.
+    pub(super) fn is_hidden(self) -> bool {
+        self.object.0 == "Secret"
+            && self.origin().stored_by.is_some()
+            && self.node.is_some_and(crate::redact::is_placeholder)
     }
 
     pub(super) const fn budget(self) -> &'a Budget {
@@ -185,7 +211,9 @@ impl<'a> Field<'a> {
     }
 
     fn mismatch<T>(self, expected: &str) -> &'a [T] {
-        if self.node.is_some_and(crate::redact::is_placeholder) {
+        if self.is_hidden() {
+            self.accept();
+        } else if self.node.is_some_and(crate::redact::is_placeholder) {
             self.refuse(crate::redact::UNFILLED);
         } else if !self.is_empty() {
             self.refuse(format!("`{}` must be {expected}", self.key));
@@ -234,6 +262,14 @@ impl<'a> Field<'a> {
         Some(self.string()).filter(|text| !text.is_empty())
     }
 
+    /// Returns a string without counting it as read.
+    pub(super) fn peek(self) -> Option<&'a str> {
+        match self.value() {
+            Value::Scalar(text) => Some(text),
+            _ => None,
+        }
+    }
+
     pub(super) fn owned(self) -> Option<String> {
         self.text().map(str::to_owned)
     }
@@ -278,10 +314,11 @@ impl<'a> Field<'a> {
             return Some(text);
         }
         let supported = supported.join("`, `");
-        self.refused(format!(
+        self.unsupported(format!(
             "`{}: {text}` is not supported; use one of `{supported}`",
             self.key
-        ))
+        ));
+        None
     }
 
     /// Reports an error if the value is empty.
@@ -295,7 +332,7 @@ impl<'a> Field<'a> {
     /// Refuses the key unless it is empty.
     pub(super) fn forbid(self, reason: &str) {
         if !self.is_empty() {
-            self.refuse(format!("`{}` is not supported: {reason}", self.key));
+            self.unsupported(format!("`{}` is not supported: {reason}", self.key));
         }
     }
 
@@ -311,17 +348,45 @@ impl<'a> Field<'a> {
         self.mark(Usage::Complete);
     }
 
-    fn report(self, messages: &RefCell<BTreeSet<Message>>, text: impl Display) {
+    fn message(self, text: impl Display) -> Option<Message> {
         if !self.take(0) {
-            return;
+            return None;
         }
         let text = match self.object {
             ("", _) => text.to_string(),
             (kind, "") => format!("{kind}: {text}"),
             (kind, name) => format!("{kind} {name}: {text}"),
         };
-        if self.take(2 * (VALUE + text.len())) {
-            messages.borrow_mut().insert((self.file, self.line, text));
+        self.take(3 * (VALUE + text.len()))
+            .then_some((self.file, self.line, text))
+    }
+
+    /// The argument of `--ignore` for a difference at this value.
+    fn ignorable(self) -> &'a str {
+        if ["kind", "spec"].contains(&self.key) {
+            self.object.0
+        } else {
+            self.key
+        }
+    }
+
+    /// Whether `--ignore` names this value by its key, or by a path that ends with it.
+    fn is_ignored(self) -> bool {
+        let ignore = &self.origin().context.ignore;
+        self.budget().search(ignore.len())
+            && ignore
+                .iter()
+                .any(|it| harmless::ends_with(it, self.ignorable()))
+    }
+
+    /// Refuses a value that the workloads can run without, unless the user has accepted that.
+    pub(super) fn unsupported(self, text: impl Display) {
+        self.accept();
+        if !self.is_ignored() {
+            self.error(format!(
+                "{text}, or accept the difference with `--ignore {}`",
+                self.ignorable()
+            ));
         }
     }
 
@@ -338,11 +403,23 @@ impl<'a> Field<'a> {
 
     /// Reports an error at this line. The keys below the value are still checked.
     pub(super) fn error(self, text: impl Display) {
-        self.report(&self.report.errors, text);
+        let message = self.message(text);
+        self.report.errors.borrow_mut().extend(message);
     }
 
+    /// Reports a difference. That of a stored object was reported when it was applied.
     pub(super) fn warn(self, text: impl Display) {
-        self.report(&self.report.warnings, text);
+        if self.origin().stored_by.is_none()
+            && !self.is_ignored()
+            && let Some(message) = self.message(&text)
+        {
+            self.report
+                .warnings
+                .borrow_mut()
+                .entry(text.to_string())
+                .or_default()
+                .insert(message);
+        }
     }
 
     /// Refuses every key below this value that was not read and is not harmless. `path` starts with the object's kind.
@@ -363,7 +440,7 @@ impl<'a> Field<'a> {
                 let audit = |entry: Self| entry.audit(&format!("{path}.{}", entry.key));
                 self.entries().for_each(audit);
             }
-            _ => self.error(format!(
+            _ => self.unsupported(format!(
                 "`{shown}` is not supported, and ignoring it could change behaviour or access; remove it"
             )),
         }

@@ -6,9 +6,12 @@ const SILENT: &str = "";
 
 /// Kinds that run nothing and restrict no access, with the reason for the warning.
 pub(super) const KINDS: [(&str, &str); 6] = [
-    ("Namespace IngressClass StorageClass", SILENT),
     (
-        "ServiceAccount Role RoleBinding ClusterRole ClusterRoleBinding PodSecurityPolicy CustomResourceDefinition \
+        "Namespace IngressClass StorageClass GatewayClass ReferenceGrant ServiceAccount",
+        SILENT,
+    ),
+    (
+        "Role RoleBinding ClusterRole ClusterRoleBinding PodSecurityPolicy CustomResourceDefinition \
          APIService MutatingWebhookConfiguration ValidatingWebhookConfiguration",
         NO_API,
     ),
@@ -31,7 +34,7 @@ pub(super) const KINDS: [(&str, &str); 6] = [
 ];
 
 /// The ends of key paths, with the reason for the warning. A path starts with the kind and omits list indexes.
-pub(super) const KEYS: [(&str, &str); 19] = [
+pub(super) const KEYS: [(&str, &str); 15] = [
     (
         "apiVersion status metadata.creationTimestamp metadata.uid metadata.resourceVersion metadata.generation \
          metadata.selfLink metadata.managedFields metadata.ownerReferences metadata.finalizers metadata.labels \
@@ -50,7 +53,8 @@ pub(super) const KEYS: [(&str, &str); 19] = [
         "spec.automountServiceAccountToken spec.enableServiceLinks spec.schedulerName spec.priority spec.os \
          terminationMessagePath terminationMessagePolicy resizePolicy stdinOnce fsGroupChangePolicy \
          topologySpreadConstraints.maxSkew topologySpreadConstraints.matchLabelKeys emptyDir.sizeLimit \
-         ConfigMap.immutable Secret.immutable Secret.type",
+         ConfigMap.immutable Secret.immutable Secret.type spec.tolerations spec.serviceAccountName spec.serviceAccount \
+         spec.unhealthyPodEvictionPolicy",
         SILENT,
     ),
     (
@@ -67,20 +71,13 @@ pub(super) const KEYS: [(&str, &str); 19] = [
     ),
     (
         "containers.name ports.name Ingress.metadata.name IngressRoute.metadata.name HorizontalPodAutoscaler.metadata.name \
-         limits.type grpc.service \
-         startupProbe.timeoutSeconds services.weight",
+         HTTPRoute.metadata.name limits.type grpc.service services.weight rules.name",
         SILENT,
     ),
     (
         "tls.certResolver tls.domains tls.store",
         "ingress nodes use their own certificates, from ACME or their certificate directory; see docs/certificates.md",
     ),
-    (
-        "startupProbe.exec startupProbe.httpGet startupProbe.tcpSocket startupProbe.grpc",
-        "the liveness and readiness probes decide when the container has started",
-    ),
-    ("spec.tolerations", "nodes have no taints"),
-    ("spec.serviceAccountName spec.serviceAccount", NO_API),
     (
         "spec.imagePullSecrets",
         "images are pulled with the credentials of the node's container runtime",
@@ -95,10 +92,6 @@ pub(super) const KEYS: [(&str, &str); 19] = [
         "tasks are spread over all eligible nodes",
     ),
     (
-        "readinessProbe.initialDelaySeconds readinessProbe.failureThreshold successThreshold",
-        "a task becomes ready after one successful check and unready after three failures",
-    ),
-    (
         "livenessProbe.terminationGracePeriodSeconds startupProbe.terminationGracePeriodSeconds",
         "the pod's grace period applies",
     ),
@@ -111,8 +104,8 @@ pub(super) const KEYS: [(&str, &str); 19] = [
         "volumes are retained until `starling volume rm`",
     ),
     (
-        "spec.unhealthyPodEvictionPolicy",
-        "a drain evicts all replicas at its deadline",
+        "rules.timeouts rules.retry",
+        "the ingress has its own timeouts and retries",
     ),
     (
         "HorizontalPodAutoscaler.spec.behavior",
@@ -127,7 +120,7 @@ pub(super) const ROUTE_ANNOTATIONS: &str = "cert-manager.io/ acme.cert-manager.i
     prometheus.io/ description";
 
 /// Prefixes of the annotations that no other object may have, because a controller would change the object's behaviour.
-pub(super) const ACTIVE_ANNOTATIONS: &str = "vault.hashicorp.com/ k8s.v1.cni.cncf.io/ sidecar.istio.io/ linkerd.io/ \
+pub(super) const ACTIVE_ANNOTATIONS: &str = "vault.hashicorp.com/ k8s.v1.cni.cncf.io/ sidecar.istio.io/inject linkerd.io/inject \
     container.apparmor.security.beta.kubernetes.io/ seccomp.security.alpha.kubernetes.io/ kubernetes.io/ingress-bandwidth \
     kubernetes.io/egress-bandwidth service.beta.kubernetes.io/ networking.gke.io/ tailscale.com/ haproxy.org/ konghq.com/ \
     traefik.ingress.kubernetes.io/ starling/";

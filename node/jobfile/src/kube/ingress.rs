@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use starling_api::{
     BasicAuthRequest, ForwardAuthRequest, PathMatch, RestartPolicy, RouteProtocol, RouteRequest,
 };
+use starling_spec::route::SIGN_IN;
 
+use super::config::hidden_secret;
 use super::field::Field;
 use super::harmless::{NGINX_TUNING, ROUTE_ANNOTATIONS, has_prefix};
 use super::objects::{Object, Objects, is_in};
@@ -19,6 +21,14 @@ use crate::desired_jobs::DesiredJobs;
 
 /// The classes of ingress controllers with their default settings. Another class may stand for a private network.
 const PUBLIC_CLASSES: &str = "nginx traefik haproxy contour kong cilium caddy starling";
+const SIGN_IN_VARIABLES: [&str; 6] = [
+    "$scheme",
+    "$host",
+    "$http_host",
+    "$request_method",
+    "$request_uri",
+    "$escaped_request_uri",
+];
 const NGINX: [&str; 2] = ["nginx.ingress.kubernetes.io/", "ingress.kubernetes.io/"];
 
 pub(super) fn apply<'a>(objects: &Objects<'a>, ingress: &Object<'a>, pods: &mut [Pod<'a>]) {
@@ -108,16 +118,19 @@ pub(super) fn class<'a>(object: &Object<'a>, options: &RouteRequest) -> &'a str 
         .get("ingressClassName")
         .or(annotations.get("kubernetes.io/ingress.class"));
     let class = field.string();
-    let is_public = class.is_empty()
-        || is_in(PUBLIC_CLASSES, class)
-        || class.split('-').any(|word| is_in("public external", word));
-    if !is_public && options.allow.is_empty() {
+    if !is_public(class) && options.allow.is_empty() {
         field.error(format!(
             "the class `{class}` may be private, but every ingress node serves every route; add an allow list, or use \
              the class `starling` to admit all clients"
         ));
     }
     class
+}
+
+fn is_public(class: &str) -> bool {
+    class.is_empty()
+        || is_in(PUBLIC_CLASSES, class)
+        || class.split('-').any(|word| is_in("public external", word))
 }
 
 /// Adds the key and certificates of the TLS Secrets that an Ingress or IngressRoute names.
@@ -127,22 +140,35 @@ pub(super) fn certificates(objects: &Objects<'_>, object: &Object<'_>, desired: 
         "Ingress" => tls.items().collect(),
         _ => vec![tls],
     };
-    for field in entries.into_iter().map(|tls| tls.get("secretName")) {
-        let Some(name) = field.text() else { continue };
-        let secret = objects.find("Secret", object.namespace, name);
-        let data = secret.map(|it| objects.data(&it)).unwrap_or_default();
-        match ["tls.key", "tls.crt"].map(|key| data.get(key).map(Vec::as_slice)) {
-            [Some(key), Some(chain)] => {
-                if field.take(key.len() + chain.len() + object.project.len()) {
-                    let id = (object.project.to_owned(), name.to_owned());
-                    desired.certificates.insert(id, [key, chain].join(&b'\n'));
-                }
-            }
-            _ => field.warn(format!(
-                "the files have no Secret `{name}` with `tls.key` and `tls.crt`, so ingress nodes use ACME or their \
-                 certificate directory; see docs/certificates.md"
-            )),
+    for tls in entries {
+        certificate(objects, object, tls.get("secretName"), desired);
+    }
+}
+
+/// Adds the key and certificates of the Secret that `field` names.
+pub(super) fn certificate(
+    objects: &Objects<'_>,
+    object: &Object<'_>,
+    field: Field<'_>,
+    desired: &mut DesiredJobs,
+) {
+    let Some(name) = field.text() else { return };
+    let secret = objects.find("Secret", object.namespace, name);
+    let data = secret.map(|it| objects.data(&it)).unwrap_or_default();
+    let id = (object.project.to_owned(), name.to_owned());
+    match ["tls.key", "tls.crt"].map(|key| data.get(key).map(Vec::as_slice)) {
+        [Some(key), _] if str::from_utf8(key).is_ok_and(|it| hidden_secret(it).is_some()) => {
+            desired.merged.hidden_certificates.extend((!object.is_stored()).then_some(id));
         }
+        [Some(key), Some(chain)] => {
+            if field.take(key.len() + chain.len() + object.project.len()) {
+                desired.certificates.insert(id, [key, chain].join(&b'\n'));
+            }
+        }
+        _ => field.warn(format!(
+            "the files have no Secret `{name}` with `tls.key` and `tls.crt`, so ingress nodes use ACME or their \
+             certificate directory; see docs/certificates.md"
+        )),
     }
 }
 
@@ -265,9 +291,12 @@ fn nginx_annotations<'a>(
         })
     };
     let get = |name: &str| {
-        own()
-            .find(|(key, _)| *key == name)
-            .map_or_else(|| annotations.absent(), |(_, it)| it)
+        let mut all = own().filter(|(key, _)| *key == name).map(|it| it.1);
+        let first = all.next().unwrap_or_else(|| annotations.absent());
+        // Charts repeat an annotation under both prefixes. The audit refuses a different value.
+        all.filter(|it| it.peek() == first.peek())
+            .for_each(Field::accept);
+        first
     };
     own()
         .filter(|(key, _)| is_in(NGINX_TUNING, key))
@@ -312,10 +341,27 @@ fn nginx_annotations<'a>(
         let mut auth = ForwardAuthRequest::default();
         auth.url = url.to_owned();
         auth.response_headers = list(get("auth-response-headers"));
+        if let Some(page) = get("auth-signin").text() {
+            let known = SIGN_IN_VARIABLES
+                .iter()
+                .fold(page.to_owned(), |page, name| page.replace(name, ""));
+            if known.contains('$') {
+                get("auth-signin").error(format!(
+                    "`auth-signin` supports only the variables {}",
+                    SIGN_IN_VARIABLES.join(", ")
+                ));
+            }
+            auth.url = format!(
+                "{url}{}{SIGN_IN}{page}",
+                if url.matches('/').count() < 3 {
+                    "/"
+                } else {
+                    ""
+                }
+            );
+        }
         route.forward_auth = Some(auth);
         get("auth-method").one_of(&["GET"]);
-        get("auth-signin")
-            .forbid("use an `auth-url` that redirects to the sign-in page itself, as for Traefik");
         if url.contains('$') {
             get("auth-url").error("nginx variables are not supported in `auth-url`; write the URL");
         }

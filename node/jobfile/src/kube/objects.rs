@@ -10,22 +10,36 @@ use super::harmless;
 use super::index::PodIndex;
 use super::policies::scale_target;
 use crate::budget::Budget;
-use crate::compose::Asked;
 
 /// Kinds that become jobs.
 pub(super) const WORKLOADS: &str =
     "Pod Job CronJob Deployment ReplicaSet ReplicationController StatefulSet DaemonSet";
 /// Other supported kinds that belong to a namespace.
-const NAMESPACED: &str = "Service Ingress IngressRoute Middleware ConfigMap Secret PersistentVolumeClaim \
+const NAMESPACED: &str = "Service Ingress IngressRoute Middleware HTTPRoute Gateway ConfigMap Secret PersistentVolumeClaim \
     HorizontalPodAutoscaler PodDisruptionBudget ResourceQuota LimitRange NetworkPolicy";
 /// Supported kinds without a namespace.
 const GLOBAL: &str = "PersistentVolume PriorityClass RuntimeClass";
-const DEFAULT_NAMESPACE: &str = "default";
+/// The Helm hooks that `apply` runs.
+const HOOKS: &str = "pre-install post-install pre-upgrade post-upgrade";
 /// Maximum length of a name or a namespace, as in Kubernetes.
 const MAX_NAME: usize = 253;
 
 pub(super) fn is_in(kinds: &str, kind: &str) -> bool {
     kinds.split(' ').any(|one| one == kind)
+}
+
+pub(super) fn is_global(kind: &str) -> bool {
+    is_in(GLOBAL, kind)
+}
+
+pub(super) fn is_namespaced(kind: &str) -> bool {
+    is_in(WORKLOADS, kind) || is_in(NAMESPACED, kind)
+}
+
+/// Whether an object of this kind, with this value of `helm.sh/hook`, is read.
+pub(super) fn is_used(kind: &str, hooks: Option<&str>) -> bool {
+    (is_namespaced(kind) || is_global(kind))
+        && hooks.is_none_or(|it| it.split(',').any(|hook| is_in(HOOKS, hook.trim())))
 }
 
 /// An object of a supported kind.
@@ -46,6 +60,15 @@ impl<'a> Object<'a> {
         self.root.get("spec")
     }
 
+    pub(super) fn is_stored(&self) -> bool {
+        self.root.origin().stored_by.is_some()
+    }
+
+    /// The namespace under which short Service names are resolved, if it is not that of the object.
+    pub(super) fn renamed(&self) -> Option<&'a str> {
+        self.root.origin().context.renamed.as_deref()
+    }
+
     pub(super) fn annotations(&self) -> Field<'a> {
         self.root.get("metadata").get("annotations")
     }
@@ -62,8 +85,6 @@ pub(super) struct Objects<'a> {
     pub(super) all: Vec<Object<'a>>,
     /// Positions in `all` by kind, namespace and name.
     index: BTreeMap<(&'a str, &'a str, &'a str), usize>,
-    /// The namespace under which short Service names are resolved, if it is not that of the objects.
-    pub(super) renamed: Option<&'a str>,
     /// Positions in `all` by kind.
     kinds: BTreeMap<&'a str, Vec<usize>>,
     /// The namespace, kind and name of each workload that has a HorizontalPodAutoscaler.
@@ -76,36 +97,28 @@ pub(super) struct Objects<'a> {
 }
 
 impl<'a> Objects<'a> {
-    pub(super) fn new(documents: &[Field<'a>], asked: Asked<'a>, budget: &Budget) -> Self {
+    pub(super) fn new(documents: &[Field<'a>], budget: &Budget) -> Self {
         let mut found = Vec::new();
         for document in documents {
             collect(*document, &mut found);
         }
-        let explicit = found.iter().filter(|object| object.has_namespace);
-        let namespaces: BTreeSet<&str> = explicit.map(|object| object.namespace).collect();
-        // Helm charts often set the namespace on some objects only.
-        let only = namespaces.first().filter(|_| namespaces.len() == 1);
-        let implied = only.copied().unwrap_or(DEFAULT_NAMESPACE);
         let mut objects = Self {
             all: Vec::new(),
             index: BTreeMap::new(),
-            renamed: match namespaces.len() {
-                0 => asked.project.or(asked.default_project),
-                1 => asked.project,
-                _ => None,
-            },
             kinds: BTreeMap::new(),
             autoscaled: BTreeSet::new(),
             decoded: RefCell::default(),
             pods: RefCell::default(),
             budget: budget.clone(),
         };
+        // Jobs must not depend on the order in which their Services and routes were applied.
+        found.sort_by_key(|it| (!is_in(WORKLOADS, it.kind)).then_some((it.kind, it.name)));
         for mut object in found {
-            if !object.has_namespace && !is_in(GLOBAL, object.kind) {
-                object.namespace = implied;
+            let origin = object.root.origin();
+            object.project = origin.project_of(object.has_namespace.then_some(object.namespace));
+            if !object.has_namespace && !is_global(object.kind) {
+                object.namespace = &origin.context.namespace;
             }
-            let directory = asked.default_project.filter(|_| !object.has_namespace);
-            object.project = asked.project.or(directory).unwrap_or(object.namespace);
             let key = (object.kind, object.namespace, object.name);
             if objects.index.contains_key(&key) {
                 object
@@ -128,7 +141,7 @@ impl<'a> Objects<'a> {
         objects
     }
 
-    /// Returns the objects of some kinds in file order, or none if the budget is exceeded.
+    /// Returns the objects of some kinds, or none if the budget is exceeded. Workloads are in file order.
     pub(super) fn of(&self, kinds: &'static str) -> impl Iterator<Item = &Object<'a>> {
         let lists = kinds.split(' ').filter_map(|kind| self.kinds.get(kind));
         let lists = lists.filter(|list| self.budget.work(list.len()));
@@ -203,21 +216,21 @@ fn collect<'a>(root: Field<'a>, found: &mut Vec<Object<'a>>) {
         has_namespace: namespace.is_some(),
     };
     let hooks = object.annotations().get("helm.sh/hook");
-    if !hooks.is_empty() && !object.is_hook("pre-install post-install pre-upgrade post-upgrade") {
-        root.accept();
-        return hooks.warn(format!(
-            "skipped: `apply` does not run the Helm hook `{}`",
-            hooks.string()
-        ));
+    if hooks.text().is_some() && !object.is_hook(HOOKS) {
+        // `helm install` runs no tests either.
+        if !object.is_hook("test test-success test-failure") {
+            hooks.warn(format!(
+                "skipped: `apply` does not run the Helm hook `{}`",
+                hooks.string()
+            ));
+        }
+        return root.accept();
     }
-    if ![WORKLOADS, NAMESPACED, GLOBAL]
-        .iter()
-        .any(|kinds| is_in(kinds, kind))
-    {
+    if !is_used(kind, None) {
         root.accept();
         return root
             .get("kind")
-            .error(format!("this kind is not supported; {}", remedy(kind)));
+            .unsupported(format!("this kind is not supported; {}", remedy(kind)));
     }
     if root.get("metadata").get("name").required().is_empty() {
         return root.accept();
@@ -226,7 +239,7 @@ fn collect<'a>(root: Field<'a>, found: &mut Vec<Object<'a>>) {
         let text = format!("the name or the namespace is too long (maximum {MAX_NAME} bytes)");
         return root.of_object(kind, "").refuse(text);
     }
-    if !is_in("Ingress IngressRoute", kind) {
+    if !is_in("Ingress IngressRoute HTTPRoute", kind) {
         accept_annotations(object.annotations());
     }
     found.push(object);
@@ -238,7 +251,7 @@ fn remedy(kind: &str) -> &'static str {
         "HelmRelease" | "HelmChart" | "Application" => {
             "pipe the output of `helm template` to `starling apply -f -`"
         }
-        "HTTPRoute" | "GRPCRoute" | "Gateway" => "use an Ingress",
+        "GRPCRoute" => "use an HTTPRoute, and `appProtocol: kubernetes.io/h2c` in the Service",
         "IngressRouteTCP" | "IngressRouteUDP" | "TCPRoute" | "UDPRoute" => {
             "use a Service of type LoadBalancer"
         }
@@ -249,12 +262,20 @@ fn remedy(kind: &str) -> &'static str {
 
 /// Returns the annotations that only describe an object.
 pub(super) fn descriptive(annotations: Field<'_>) -> impl Iterator<Item = Field<'_>> {
-    annotations
-        .entries()
-        .filter(|it| !harmless::has_prefix(harmless::ACTIVE_ANNOTATIONS, it.key))
+    annotations.entries().filter(|it| {
+        !harmless::has_prefix(harmless::ACTIVE_ANNOTATIONS, it.key) || declines_injection(*it)
+    })
 }
 
 /// Accepts the descriptive annotations. The audit refuses the others unless they are read.
 pub(super) fn accept_annotations(annotations: Field<'_>) {
     descriptive(annotations).for_each(Field::accept);
+}
+
+/// Whether an annotation asks a service mesh to leave the pod alone.
+fn declines_injection(annotation: Field<'_>) -> bool {
+    annotation.key.ends_with("/inject")
+        && annotation
+            .peek()
+            .is_some_and(|it| ["false", "disabled"].contains(&it))
 }

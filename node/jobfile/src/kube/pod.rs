@@ -1,10 +1,11 @@
 //! A pod, which becomes a task: its first container is the main program, and the others are init steps and sidecars.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 
 use starling_api::{JobRequest, Quantity, StepRequest};
 use starling_spec::After;
+use starling_spec::options::{ContainerOptions, Placeholder};
 
 use super::container::container;
 use super::field::Field;
@@ -37,6 +38,12 @@ pub(super) struct Template<'a> {
     pub(super) completion_index: Option<u32>,
     /// The variables and files that come from Secrets, in the containers that have been read.
     pub(super) secrets: RefCell<Vec<InlineSecret>>,
+    /// Those of the container that is being read.
+    pub(super) placeholders: RefCell<BTreeSet<Placeholder>>,
+    /// A field that asks for the pod's address.
+    pub(super) own_address: Cell<Option<Field<'a>>>,
+    /// Whether a container has the job's name as `metadata.name`.
+    pub(super) shows_name: Cell<bool>,
 }
 
 /// A job and its origin.
@@ -48,6 +55,8 @@ pub(super) struct Pod<'a> {
     pub(super) claims: BTreeMap<String, String>,
     /// The Service under which the pod has a name of its own.
     pub(super) subdomain: Option<&'a str>,
+    /// The ports to which Services lead.
+    pub(super) served_ports: BTreeSet<u16>,
 }
 
 /// An entry of a container's `ports`.
@@ -94,6 +103,9 @@ impl<'a> Template<'a> {
             is_single: true,
             completion_index: None,
             secrets: RefCell::default(),
+            placeholders: RefCell::default(),
+            own_address: Cell::default(),
+            shows_name: Cell::default(),
         }
     }
 
@@ -144,15 +156,18 @@ impl<'a> Template<'a> {
             Some(self.object.project.to_owned()),
         );
         if self.object.kind != "Pod" {
-            job.labels.clone_from(&self.labels);
+            job.labels.extend(
+                self.labels
+                    .clone()
+                    .into_iter()
+                    .filter(|it| !ContainerOptions::has_label(&it.0)),
+            );
         }
         let grace = spec.get("terminationGracePeriodSeconds").number();
         job.grace = Some(seconds(grace.unwrap_or(DEFAULT_GRACE_PERIOD)));
         job.timeout = spec.get("activeDeadlineSeconds").number().map(seconds);
         spec.get("restartPolicy")
             .one_of(&["Always", "OnFailure", "Never"]);
-        spec.get("shareProcessNamespace")
-            .forbid_true("each container has its own processes; use `hostPID`");
         spec.get("setHostnameAsFQDN").forbid_true("set `hostname`");
         if spec.get("hostUsers").boolean() == Some(false) {
             spec.get("hostUsers")
@@ -180,15 +195,53 @@ impl<'a> Template<'a> {
         let affinity = spec.get("affinity").get("nodeAffinity");
         job.constraints
             .extend(node_terms(affinity.get(super::scheduling::REQUIRED)));
-        job.constraints.extend(volumes.constraints);
+        job.constraints.extend_from_slice(&volumes.constraints);
         self.network(&mut job);
+        self.share(&mut job, &volumes);
         Pod {
+            served_ports: BTreeSet::new(),
             subdomain: spec.get("subdomain").text(),
             template: self,
             job,
             after: Vec::new(),
             claims: volumes.claims,
         }
+    }
+
+    /// Sets the options that concern all containers.
+    fn share(&self, job: &mut JobRequest, volumes: &Volumes<'a>) {
+        crate::options::lift(job);
+        let (spec, has_sidecars) = (self.spec, !job.sidecars.is_empty());
+        let lasts = !["Job", "CronJob"].contains(&self.object.kind)
+            && spec
+                .get("restartPolicy")
+                .text()
+                .is_none_or(|it| it == "Always");
+        let has_name = |labels| {
+            ContainerOptions::of(labels)
+                .placeholders
+                .contains(&Placeholder::PodName)
+        };
+        if self.shows_name.get()
+            && job.host_network.is_none()
+            && starling_spec::runtime::is_host(&self.name)
+        {
+            job.hostname.get_or_insert_with(|| self.name.clone());
+        }
+        let is_named = job.hostname.is_none()
+            && job.host_network.is_none()
+            && (has_name(&job.labels) || job.steps().any(|it| has_name(&it.labels)));
+        crate::options::edit(job, |options| {
+            options.shares_pids = spec.get("shareProcessNamespace").is_true() && has_sidecars;
+            options.shares_ipc = has_sidecars && !spec.get("hostIPC").is_true();
+            options.keeps_scratch = lasts && volumes.has_scratch();
+            if is_named {
+                Placeholder::PodName
+                    .text()
+                    .clone_into(&mut options.hostname);
+                options.placeholders.insert(Placeholder::PodName);
+            }
+        });
     }
 
     /// Adds init steps. An init container that always restarts is a sidecar, which starts before the next step.

@@ -107,20 +107,37 @@ pub(super) fn budget(objects: &Objects<'_>, object: &Object<'_>, pods: &mut [Pod
         pods[*at].job.restart == Some(RestartPolicy::Always) && pods[*at].job.on.is_none()
     });
     let limit = spec.get("minAvailable").or(spec.get("maxUnavailable"));
-    if share(limit, 1).is_none() || selected.is_empty() {
-        return spec
-            .warn("skipped: it sets no limit for a Deployment, StatefulSet or Pod of these files");
+    if share(limit, 1).is_none() {
+        return spec.warn("skipped: it has neither `minAvailable` nor `maxUnavailable`");
     }
-    if selected.len() > 1 {
-        spec.warn("the budget selects several jobs, and applies to each separately");
+    // The replicas of a StatefulSet share the budget.
+    let workload = |pod: &Pod<'_>| {
+        (
+            pod.template.object.kind.to_owned(),
+            pod.template.object.name.to_owned(),
+        )
+    };
+    let mut counts = BTreeMap::<_, u32>::new();
+    for pod in selected.iter().map(|at| &pods[*at]) {
+        let count = counts.entry(workload(pod)).or_default();
+        *count = count.saturating_add(pod.job.count);
+    }
+    if counts.len() > 1 {
+        spec.get("selector").warn(
+            "the `selector` matches several workloads, and the budget applies to each separately",
+        );
     }
     for index in selected {
-        let job = &mut pods[index].job;
-        let replicas = share(limit, job.count).unwrap_or_default();
+        let count = counts
+            .get(&workload(&pods[index]))
+            .copied()
+            .unwrap_or_default();
+        let replicas = share(limit, count).unwrap_or_default();
         let unavailable = match limit.key {
-            "minAvailable" => job.count.saturating_sub(replicas),
+            "minAvailable" => count.saturating_sub(replicas),
             _ => replicas,
         };
+        let job = &mut pods[index].job;
         job.max_unavailable = Some(unavailable.min(job.max_unavailable.unwrap_or(u32::MAX)));
     }
 }
@@ -208,7 +225,7 @@ pub(super) fn autoscale(objects: &Objects<'_>, object: &Object<'_>, pods: &mut [
     }
 }
 
-/// Refuses a NetworkPolicy unless it admits all traffic to the declared ports of its pods.
+/// Refuses a NetworkPolicy unless it admits all traffic to the ports of its pods that Services lead to.
 pub(super) fn network_policy(objects: &Objects<'_>, object: &Object<'_>, pods: &[Pod<'_>]) {
     let spec = object.spec();
     let selected = select(objects, pods, object.namespace, spec.get("podSelector"));
@@ -230,21 +247,20 @@ pub(super) fn network_policy(objects: &Objects<'_>, object: &Object<'_>, pods: &
         let is_open = |number| {
             open("ingress", "from").any(|rule| rule.get("ports").is_empty() || lists(rule, number))
         };
-        ports.iter().all(|port| is_open(port.number))
+        match pod.served_ports.is_empty() {
+            true => ports.iter().all(|port| is_open(port.number)),
+            false => pod.served_ports.iter().all(|port| is_open(*port)),
+        }
     };
     let limits_ingress = (types.is_empty() || has("Ingress"))
-        && (selected.is_empty()
-            || open("ingress", "from").count() == 0
-            || !selected.iter().all(|at| admits(&pods[*at])));
+        && (open("ingress", "from").count() == 0 || !selected.iter().all(|at| admits(&pods[*at])));
     let limits_egress = (has("Egress") || (types.is_empty() && !spec.get("egress").is_empty()))
         && !open("egress", "to").any(|rule| rule.get("ports").is_empty());
     spec.accept();
     if limits_ingress || limits_egress {
-        spec.error(
-            "traffic between pods is not filtered; remove the policy to run the pods without it",
-        );
-    } else {
-        spec.warn("skipped: it admits all clients to the declared ports, and other ports are not filtered");
+        spec.unsupported("traffic between pods is not filtered; remove the policy");
+    } else if !selected.is_empty() {
+        spec.warn("skipped: it admits all clients to the ports of the Services, and other ports are not filtered");
     }
 }
 

@@ -1,6 +1,8 @@
 //! Liveness, startup and readiness probes, and lifecycle hooks.
 
 use starling_api::{HealthRequest, JobRequest, Quantity, ReadyRequest};
+use starling_spec::HealthCheck;
+use starling_spec::options::{Checks, Hook, MAX_DELAY_MS};
 
 use super::field::Field;
 use super::pod::{ContainerPort, find_port, seconds};
@@ -16,6 +18,17 @@ struct Check {
     command: Vec<String>,
     port: Option<u16>,
     http: Option<String>,
+}
+
+impl Check {
+    /// The command in the form of a health check.
+    fn test(&self) -> Vec<String> {
+        let prefix = (!self.command.is_empty()).then(|| "CMD".to_owned());
+        prefix
+            .into_iter()
+            .chain(self.command.iter().cloned())
+            .collect()
+    }
 }
 
 fn check(probe: Field<'_>, job: &JobRequest, ports: &[ContainerPort<'_>]) -> Check {
@@ -44,7 +57,7 @@ fn check(probe: Field<'_>, job: &JobRequest, ports: &[ContainerPort<'_>]) -> Che
     });
     action.get("host").one_of(&["localhost", "127.0.0.1"]);
     let unavailable = match action.key {
-        "grpc" => Some("gRPC"),
+        "grpc" => Some("`grpc`"),
         "httpGet" => {
             let path = action.get("path").string();
             check.http = Some(format!("/{}", path.strip_prefix('/').unwrap_or(path)));
@@ -52,14 +65,14 @@ fn check(probe: Field<'_>, job: &JobRequest, ports: &[ContainerPort<'_>]) -> Che
             headers.accept();
             let is_https = action.get("scheme").one_of(&["HTTP", "HTTPS"]) == Some("HTTPS");
             is_https
-                .then_some("HTTPS")
+                .then_some("`scheme: HTTPS`")
                 .or_else(|| (!headers.is_empty()).then_some("`httpHeaders`"))
         }
         _ => None,
     };
     if let Some(feature) = unavailable {
         check.http = None;
-        action.warn(format!("a probe with {feature} only checks that the port accepts connections; use `exec` to check more"));
+        action.warn(format!("with {feature}, a probe only checks that the port accepts connections; use `exec` to check more"));
     }
     check
 }
@@ -77,43 +90,68 @@ fn duration(probe: Field<'_>, key: &'static str, default: u32) -> Option<Quantit
     Some(seconds(setting(probe, key, default)))
 }
 
+fn millis(parent: Field<'_>, key: &'static str, default: u32) -> u32 {
+    let millis = setting(parent, key, default).saturating_mul(1_000);
+    if millis > MAX_DELAY_MS {
+        parent
+            .get(key)
+            .warn(format!("`{key}` is limited to {}", MAX_DELAY_MS / 1_000));
+    }
+    millis.min(MAX_DELAY_MS)
+}
+
+fn startup_check(probe: Field<'_>, job: &JobRequest, ports: &[ContainerPort<'_>]) -> HealthCheck {
+    let check = check(probe, job, ports);
+    HealthCheck {
+        test: check.test(),
+        port: check.port.unwrap_or(0),
+        path: check.http.unwrap_or_default(),
+        interval_ms: millis(probe, "periodSeconds", PERIOD),
+        timeout_ms: millis(probe, "timeoutSeconds", TIMEOUT),
+        retries: setting(probe, "failureThreshold", FAILURES),
+        start_period_ms: millis(probe, "initialDelaySeconds", 0),
+        ..HealthCheck::default()
+    }
+}
+
 /// Sets `health` and `ready` from a container's probes.
 pub(super) fn apply(job: &mut JobRequest, container: Field<'_>, ports: &[ContainerPort<'_>]) {
     let [liveness, readiness, startup] =
         ["livenessProbe", "readinessProbe", "startupProbe"].map(|key| container.get(key));
-    let mut start_period = setting(liveness, "initialDelaySeconds", 0);
-    if !startup.is_empty() {
-        let checks = setting(startup, "periodSeconds", PERIOD).saturating_mul(setting(
-            startup,
-            "failureThreshold",
-            FAILURES,
-        ));
-        start_period =
-            start_period.max(checks.saturating_add(setting(startup, "initialDelaySeconds", 0)));
-        if liveness.is_empty() {
-            startup.warn("without a `livenessProbe`, a container that does not start in time is not restarted");
-        }
+    let mut checks = Checks {
+        startup: (!startup.is_empty()).then(|| startup_check(startup, job, ports)),
+        health_delay_ms: millis(liveness, "initialDelaySeconds", 0),
+        ready_delay_ms: millis(readiness, "initialDelaySeconds", 0),
+        ready_failures: setting(readiness, "failureThreshold", FAILURES),
+        ready_successes: setting(readiness, "successThreshold", 1),
+    };
+    for (value, default) in [
+        (&mut checks.ready_failures, FAILURES),
+        (&mut checks.ready_successes, 1),
+    ] {
+        *value = if *value == default { 0 } else { *value };
     }
+    for probe in [liveness, startup] {
+        probe.get("successThreshold").one_of(&["0", "1"]);
+    }
+    crate::options::edit(job, |it| {
+        it.checks = Some(checks).filter(|it| *it != Checks::default())
+    });
     // Kubernetes ignores the health check of the image.
     let mut health = HealthRequest {
         test: vec!["NONE".to_owned()],
         ..HealthRequest::default()
     };
     if !liveness.is_empty() {
-        let Check {
-            command,
-            port,
-            http,
-        } = check(liveness, job, ports);
-        let prefix = (!command.is_empty()).then(|| "CMD".to_owned());
+        let check = check(liveness, job, ports);
         health = HealthRequest {
-            test: prefix.into_iter().chain(command).collect(),
-            port,
-            http,
+            test: check.test(),
+            port: check.port,
+            http: check.http,
             interval: duration(liveness, "periodSeconds", PERIOD),
             timeout: duration(liveness, "timeoutSeconds", TIMEOUT),
             retries: Some(setting(liveness, "failureThreshold", FAILURES)),
-            start_period: (start_period > 0).then(|| seconds(start_period)),
+            start_period: None,
             start_interval: None,
         };
     }
@@ -143,30 +181,36 @@ pub(super) fn apply(job: &mut JobRequest, container: Field<'_>, ports: &[Contain
     }
 }
 
-/// Reads `lifecycle`. The only supported hook is a delay before the stop, which Starling does not need.
-pub(super) fn lifecycle(job: &mut JobRequest, lifecycle: Field<'_>) {
+pub(super) fn lifecycle(job: &mut JobRequest, lifecycle: Field<'_>, ports: &[ContainerPort<'_>]) {
     job.stop_signal = lifecycle.get("stopSignal").owned();
-    lifecycle
-        .get("postStart")
-        .forbid("run the command in an init container or in the container's `command`");
-    let hook = lifecycle.get("preStop");
-    let command = hook.get("exec").get("command").texts().join(" ");
-    let words: Vec<_> = command
-        .split_whitespace()
-        .map(|word| word.rsplit('/').next().unwrap_or(word))
-        .collect();
-    let sleeps = match words.as_slice() {
-        ["sleep", time] | ["sh" | "bash", "-c", "sleep", time] => {
-            time.trim_end_matches('s').parse::<f64>().is_ok()
-        }
-        _ => hook.get("sleep").exists(),
-    };
-    if sleeps {
-        hook.accept();
-        hook.warn(
-            "the `preStop` delay is skipped: a task that is being replaced gets no new connections",
-        );
-    } else {
-        hook.forbid("handle the stop signal in the container's `command`");
+    let [post_start, pre_stop] =
+        ["postStart", "preStop"].map(|key| Vec::from_iter(hook(lifecycle.get(key), job, ports)));
+    crate::options::edit(job, |it| {
+        (it.post_start, it.pre_stop) = (post_start, pre_stop)
+    });
+}
+
+fn hook(hook: Field<'_>, job: &JobRequest, ports: &[ContainerPort<'_>]) -> Option<Hook> {
+    if hook.is_empty() {
+        return None;
     }
+    if hook.get("sleep").exists() {
+        return Some(Hook::SleepMs(millis(hook.get("sleep"), "seconds", 0)));
+    }
+    let request = hook.get("httpGet");
+    if !request.exists() {
+        // Kubernetes substitutes no variables here.
+        return Some(Hook::Run(
+            hook.get("exec").get("command").required().texts().into(),
+        ));
+    }
+    if request.get("scheme").peek() == Some("HTTPS") || !request.get("httpHeaders").is_empty() {
+        hook.forbid("a hook sends plain HTTP requests without headers; use `exec`");
+        return None;
+    }
+    let Check { port, http, .. } = check(hook, job, ports);
+    Some(Hook::Get {
+        port: port?,
+        path: http?,
+    })
 }

@@ -98,6 +98,21 @@ pub(super) fn apply(pods: &mut [Pod<'_>], index: usize) {
         }
         pods[index].job.near.extend(names);
     }
+    // Replicas are spread by default.
+    let preferred = spec
+        .get("affinity")
+        .get("podAntiAffinity")
+        .get("preferredDuringSchedulingIgnoredDuringExecution");
+    for rule in preferred.items() {
+        let selector = rule.get("podAffinityTerm").get("labelSelector");
+        if !(selector.exists() && matches(selector, &pods[index].template.labels)) {
+            rule.warn(format!(
+                "`{}` has no effect: only required rules keep workloads apart",
+                rule.key
+            ));
+        }
+        rule.accept();
+    }
     for constraint in spec.get("topologySpreadConstraints").items() {
         let selected = select(
             pods[index].template.objects,
@@ -109,12 +124,9 @@ pub(super) fn apply(pods: &mut [Pod<'_>], index: usize) {
         let policy = constraint
             .get("whenUnsatisfiable")
             .one_of(&["DoNotSchedule", "ScheduleAnyway"]);
-        let Pod { job, template, .. } = &mut pods[index];
-        if job.spread.is_some()
-            || !selected.contains(&index)
-            || template.object.kind == "StatefulSet"
-        {
-            constraint.warn("this topology spread constraint has no effect: a job's own tasks are spread, over one label");
+        let job = &mut pods[index].job;
+        if job.spread.is_some() || !selected.contains(&index) {
+            constraint.warn("this entry of `topologySpreadConstraints` has no effect: a job's own tasks are spread, over one label");
             continue;
         }
         if policy != Some("ScheduleAnyway") {

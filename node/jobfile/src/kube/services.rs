@@ -2,6 +2,7 @@
 
 use starling_api::{JobRequest, RestartPolicy};
 use starling_spec::addresses::{MAX_ADDRESSES, floating};
+use starling_spec::runtime::{PORT_MARK, UNREADY_MARK, is_host};
 
 use super::field::Field;
 use super::objects::{Object, Objects, missing};
@@ -12,6 +13,8 @@ use crate::budget::{VALUE, size};
 /// The network that all pods join.
 pub const NETWORK: &str = starling_spec::runtime::POD_NETWORK;
 const DOMAIN: &str = "svc.cluster.local";
+/// Maximum length of the kernel's domain name.
+const MAX_DOMAIN: usize = 64;
 
 /// Returns the domain of a namespace's Services. A project name may have characters that DNS does not allow.
 fn domain(namespace: &str) -> String {
@@ -27,7 +30,7 @@ pub(super) fn qualify(pod: &Template<'_>, url: &str) -> Option<String> {
     let (host, rest) = rest.split_at(rest.find([':', '/', '?']).unwrap_or(rest.len()));
     let (name, namespace) = match host.split('.').collect::<Vec<_>>()[..] {
         [name] if name != "localhost" && !name.starts_with('[') => {
-            (name, pod.objects.renamed.unwrap_or(pod.object.namespace))
+            (name, pod.object.renamed().unwrap_or(pod.object.namespace))
         }
         [name, namespace, "svc"] => (name, namespace),
         [name, namespace] if pod.objects.find("Service", namespace, name).is_some() => {
@@ -46,7 +49,7 @@ pub(super) fn join_network(pod: &Template<'_>, job: &mut JobRequest) {
     if job.host_network.is_none() {
         job.networks.insert(NETWORK.to_owned(), Vec::new());
         if !matches!(policy, Some("Default" | "None")) {
-            let own = domain(pod.objects.renamed.unwrap_or(pod.object.namespace));
+            let own = domain(pod.object.renamed().unwrap_or(pod.object.namespace));
             search = vec![own, DOMAIN.to_owned(), "cluster.local".to_owned()];
             options.push("ndots:5".to_owned());
         }
@@ -111,7 +114,8 @@ fn target(port: Field<'_>, pod: &Pod<'_>) -> Option<u16> {
 pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod<'_>]) {
     let spec = service.spec();
     if spec.get("type").text() == Some("ExternalName") {
-        return spec.refuse(
+        spec.accept();
+        return spec.get("externalName").unsupported(
             "`ExternalName` is not supported; use the external name in the pods, or `hostAliases`",
         );
     }
@@ -124,7 +128,6 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
     if !is_headless && !address.is_empty() {
         address.warn("`clusterIP` has no effect: the Service is reachable by its name");
     }
-    spec.get("sessionAffinity").one_of(&["None"]);
     spec.get("internalTrafficPolicy").one_of(&["Cluster"]);
     spec.get("loadBalancerSourceRanges")
         .forbid("published ports admit every client; use an Ingress with an allow list");
@@ -139,13 +142,20 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
             .iter()
             .map(|(key, value)| format!("{key}={value}"))
             .collect();
-        spec.get("selector").error(match labels.is_empty() {
-            true => "a Service without a `selector` is not supported; use `hostAliases` for an outside address".to_owned(),
-            false => format!("no workload of this namespace has the labels {}; add its manifest with another `-f`", labels.join(",")),
-        });
+        match labels.is_empty() {
+            true => spec.get("selector").unsupported("a Service without a `selector` is not supported; use `hostAliases` for an outside address"),
+            false => spec.get("selector").warn(format!("the name does not resolve yet: no workload of this project matches the `selector` {}", labels.join(","))),
+        }
     }
-    let mut names: Vec<_> = objects
-        .renamed
+    let is_single = |at: &usize| selected.len() == 1 && pods[*at].template.is_single;
+    if selected.iter().all(is_single) {
+        spec.get("sessionAffinityConfig").accept();
+        spec.get("sessionAffinity").one_of(&["None", "ClientIP"]);
+    } else if spec.get("sessionAffinity").one_of(&["None"]).is_none() {
+        spec.get("sessionAffinityConfig").accept();
+    }
+    let mut names: Vec<_> = service
+        .renamed()
         .into_iter()
         .chain([service.namespace])
         .map(|it| format!("{}.{}", service.name, domain(it)))
@@ -163,7 +173,10 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
             "NodePort" => vec![node_port.unwrap_or(0)],
             _ => Vec::new(),
         };
-        if !selected.is_empty() && selected.iter().all(|at| target(port, &pods[*at]).is_none()) {
+        if !is_headless
+            && !selected.is_empty()
+            && selected.iter().all(|at| target(port, &pods[*at]).is_none())
+        {
             let name = port.get("targetPort");
             name.warn(format!(
                 "no selected container has a port named `{}`, so port {number} is closed",
@@ -177,6 +190,7 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
             let Some(inside) = target(port, &pods[*at]) else {
                 continue;
             };
+            pods[*at].served_ports.insert(inside);
             let job = &mut pods[*at].job;
             let Some(aliases) = job.networks.get_mut(NETWORK) else {
                 spec.warn("a pod with `hostNetwork` has no Service name, and listens on its own ports at its node's address");
@@ -188,6 +202,12 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
                         .iter()
                         .map(|name| format!("{name}:{number}={inside}{protocol}")),
                 );
+            } else if let Some(own) = port.get("name").text().filter(|it| is_host(it)) {
+                aliases.extend(
+                    names
+                        .iter()
+                        .map(|name| format!("{own}{PORT_MARK}{name}:{inside}={inside}{protocol}")),
+                );
             }
             publish(job, &published, inside, protocol, spec);
         }
@@ -195,7 +215,7 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
     float(spec.get("loadBalancerIP"), kind, &selected, pods);
     for at in selected {
         let Pod { job, subdomain, .. } = &mut pods[at];
-        if !spec.take(2 * (size(&names) + job.hostname.as_ref().map_or(0, String::len))) {
+        if !spec.take(4 * (size(&names) + job.hostname.as_ref().map_or(0, String::len))) {
             break;
         }
         let Some(aliases) = job.networks.get_mut(NETWORK) else {
@@ -204,12 +224,17 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
         if is_headless || includes_unready {
             aliases.extend(names.iter().cloned());
         }
+        if is_headless && includes_unready {
+            aliases.extend(names.iter().map(|name| format!("{name}{UNREADY_MARK}")));
+        }
         if let Some(host) = job
             .hostname
             .as_ref()
             .filter(|_| *subdomain == Some(service.name))
         {
             aliases.extend(names.iter().map(|name| format!("{host}.{name}")));
+            let domain = names.last().filter(|it| it.len() <= MAX_DOMAIN);
+            crate::options::edit(job, |it| it.domain = domain.cloned().unwrap_or_default());
         }
     }
 }

@@ -1,6 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
+mod charts;
 mod keys;
+mod merging;
 mod objects;
 
 use starling_api::{JobPriority, OverlapPolicy, PullPolicy, RestartPolicy, RunsOn, UpdateOrder};
@@ -92,8 +94,14 @@ fn a_whole_pod() {
     assert_eq!(job.command, ["--port", "80"]);
     assert_eq!(job.env["URL"], "http://x:80");
     assert_eq!(job.ports, ["8080:80"]);
-    assert_eq!(job.volumes, ["/srv/media:/media:ro"]);
-    assert_eq!(job.tmpfs, ["/tmp:exec,size=1048576"]);
+    assert_eq!(
+        job.volumes,
+        ["/srv/media:/media:ro", "scratch:/tmp:scope=task"]
+    );
+    assert_eq!(
+        job.labels["starling/storage"],
+        r#"{"scratch":{"memory":1048576}}"#
+    );
     assert_eq!(
         (job.read_only, job.no_new_privileges),
         (Some(true), Some(true))
@@ -143,15 +151,15 @@ fn unsupported_fields_report_their_line() {
         ),
         (
             "hostname: a",
-            "lifecycle: {postStart: {exec: {command: [a]}}}",
+            "lifecycle: {postStart: {httpGet: {port: 1, scheme: HTTPS}}}",
             8,
             "postStart",
         ),
         (
             "hostname: a",
-            "env: [{name: A, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]",
+            "env: [{name: A, valueFrom: {fieldRef: {fieldPath: status.phase}}}]",
             8,
-            "status.podIP",
+            "status.phase",
         ),
         (
             "hostname: a",
@@ -202,7 +210,7 @@ fn unsupported_fields_report_their_line() {
         assert!(error.lines().any(is_expected), "{pod} {container}: {error}");
     }
     for (pod, container, line) in [
-        ("tolerations: [{operator: Exists}]", "name: a", 5),
+        ("imagePullSecrets: [{name: a}]", "name: a", 5),
         (
             "volumes: [{name: a, persistentVolumeClaim: {claimName: bb}}]",
             "name: a",
@@ -210,7 +218,7 @@ fn unsupported_fields_report_their_line() {
         ),
         (
             "hostname: a",
-            "readinessProbe: {tcpSocket: {port: 80}, failureThreshold: 3}",
+            "livenessProbe: {tcpSocket: {port: 80}, terminationGracePeriodSeconds: 3}",
             8,
         ),
         (
@@ -230,7 +238,7 @@ fn unsupported_fields_report_their_line() {
         ),
         (
             "hostname: a",
-            "lifecycle: {preStop: {exec: {command: [/bin/sh, -c, sleep 5]}}}",
+            "env: [{name: A, valueFrom: {resourceFieldRef: {resource: limits.cpu}}}]",
             8,
         ),
         ("priorityClassName: elsewhere", "name: a", 5),
@@ -282,7 +290,7 @@ fn workload_kinds_are_parsed_and_others_reported() {
         error(&workload("Cluster", "instances: 1"))
             .starts_with("f:2: Cluster a: this kind is not supported")
     );
-    let account = "apiVersion: v1\nkind: ServiceAccount\nmetadata: {name: a}\n";
+    let account = "apiVersion: v1\nkind: Role\nmetadata: {name: a}\n";
     assert!(error(account).contains("no workload"));
     let both = format!("{account}---\n{}", job("backoffLimit: 1"));
     let (jobs, warnings) = composed(&both).unwrap();

@@ -1,26 +1,28 @@
-//! The volumes of a pod, the claims behind them, and their mounts.
+//! The volumes of a pod, and the claims behind them.
 
 use std::collections::BTreeMap;
 
-use starling_api::{FileEntry, FileRequest, InlineFile, JobRequest, Quantity};
+use starling_api::Quantity;
+use starling_spec::options::Storage;
 
 use super::config::Files;
 use super::field::Field;
 use super::objects::{Object, Objects, accept_annotations};
-use super::pod::Template;
+use super::pod::{Pod, Template};
 use super::scheduling::{matches, node_terms};
-use crate::budget::{FILE, VALUE};
-use crate::desired_jobs::SecretPlace;
+use crate::budget::VALUE;
 
 /// Default permissions of the files in a volume.
 const DEFAULT_MODE: u32 = 0o644;
 
 /// The source of a pod's volume.
 pub(super) enum Source {
-    /// A host path or a named volume, with its mount options.
-    Mount(String, Vec<&'static str>),
-    /// A tmpfs, with its mount options.
-    Memory(String),
+    /// A host path, with its mount options, and whether it is a file.
+    Host(String, Vec<&'static str>, bool),
+    /// A named volume, and whether it is read-only.
+    Claim(String, bool),
+    /// A volume of the task, which is a directory unless it has this storage, and whether it is read-only.
+    Scratch(Option<Storage>, bool),
     Files(Files),
     /// A source that was refused.
     Invalid,
@@ -29,7 +31,7 @@ pub(super) enum Source {
 /// The volumes of a pod.
 #[derive(Default)]
 pub(super) struct Volumes<'a> {
-    sources: BTreeMap<&'a str, Source>,
+    pub(super) sources: BTreeMap<&'a str, Source>,
     /// The constraints of the PersistentVolumes that the pod uses.
     pub(super) constraints: Vec<String>,
     /// The volume of each claim, with the name that it had before claims were scoped.
@@ -45,8 +47,7 @@ impl<'a> Volumes<'a> {
                 .entries()
                 .find(|entry| entry.key != "name" && entry.exists());
             // A volume without a source is an `emptyDir`.
-            let source =
-                volumes.source(pod, name, source.unwrap_or_else(|| volume.get("emptyDir")));
+            let source = volumes.source(pod, source.unwrap_or_else(|| volume.get("emptyDir")));
             volumes.sources.insert(name, source);
         }
         if pod.object.kind == "StatefulSet" {
@@ -70,10 +71,11 @@ impl<'a> Volumes<'a> {
         volumes
     }
 
-    fn source(&mut self, pod: &Template<'a>, name: &str, source: Field<'a>) -> Source {
+    fn source(&mut self, pod: &Template<'a>, source: Field<'a>) -> Source {
         match source.key {
             "hostPath" => host_path(source),
-            "emptyDir" => empty_dir(pod, name, source),
+            "emptyDir" => empty_dir(source),
+            "nfs" => nfs(source, Vec::new()),
             "configMap" | "secret" | "downwardAPI" | "projected" => {
                 Source::Files(pod.files(source, DEFAULT_MODE))
             }
@@ -92,10 +94,12 @@ impl<'a> Volumes<'a> {
                 }
                 let root = object.map_or_else(|| source.absent(), |object| object.root);
                 let mut mount = self.claim(pod, claim.string(), root);
-                if let (true, Source::Mount(_, options)) =
-                    (source.get("readOnly").is_true(), &mut mount)
-                {
-                    options.push("ro");
+                match (&mut mount, source.get("readOnly").is_true()) {
+                    (Source::Host(_, options, _), true) => options.push("ro"),
+                    (Source::Claim(_, read_only) | Source::Scratch(_, read_only), true) => {
+                        *read_only = true
+                    }
+                    _ => {}
                 }
                 mount
             }
@@ -117,14 +121,14 @@ impl<'a> Volumes<'a> {
             .get("starling/volume")
             .owned()
         {
-            return Source::Mount(volume, Vec::new());
+            return Source::Claim(volume, false);
         }
         if let Some(volume) = bound_volume(pod.objects, namespace, name, root.get("spec")) {
             let spec = volume.spec();
             self.constraints
                 .extend(node_terms(spec.get("nodeAffinity").get("required")));
             let source = persistent_volume(spec);
-            if let Source::Mount(path, _) = &source {
+            if let Source::Host(path, ..) = &source {
                 self.claims.insert(path.clone(), name.to_owned());
             }
             return source;
@@ -135,7 +139,7 @@ impl<'a> Volumes<'a> {
             .is_some_and(|class| !["local-path", "standard", "default"].contains(&class))
         {
             class.warn(format!(
-                "the storage class `{}` is replaced by a named volume on one node",
+                "`storageClassName: {}` is replaced by a named volume on one node",
                 class.string()
             ));
         }
@@ -145,109 +149,65 @@ impl<'a> Volumes<'a> {
         };
         root.take(4 * (VALUE + volume.len()));
         self.claims.insert(volume.clone(), name.to_owned());
-        Source::Mount(volume, Vec::new())
+        Source::Claim(volume, false)
     }
 
-    /// Adds a container's `volumeMounts` to `job`, whose variables must be complete.
-    pub(super) fn mount(&self, pod: &Template<'a>, job: &mut JobRequest, container: Field<'a>) {
-        for mount in container.get("volumeMounts").items() {
-            let name = mount.get("name").required().string();
-            let target = normalize(mount.get("mountPath").required().string());
-            let target = format!("/{target}");
-            let expression = mount
-                .get("subPathExpr")
-                .text()
-                .map(|text| mount.expand(text, &job.env));
-            let sub_path = normalize(
-                expression
-                    .as_deref()
-                    .unwrap_or_else(|| mount.get("subPath").string()),
-            );
-            let is_read_only = mount.get("readOnly").is_true();
-            let propagation = mount.get("mountPropagation");
-            if propagation.one_of(&["None", "HostToContainer"]) == Some("HostToContainer") {
-                propagation.warn(
-                    "file systems that the node mounts later appear only after the task restarts",
-                );
+    /// Whether the pod has an `emptyDir` on disk.
+    pub(super) fn has_scratch(&self) -> bool {
+        self.sources
+            .values()
+            .any(|it| matches!(it, Source::Scratch(None, _)))
+    }
+}
+
+/// Gives each claim one volume. Its name depends on whether a workload states its namespace.
+pub(super) fn unite_claims(pods: &mut [Pod<'_>]) {
+    let mut chosen = BTreeMap::new();
+    for pod in pods.iter().filter(|it| it.template.object.has_namespace) {
+        let namespace = pod.template.object.namespace;
+        chosen.extend(
+            pod.claims
+                .iter()
+                .map(|(volume, claim)| ((namespace, claim.clone()), volume.clone())),
+        );
+    }
+    for pod in pods
+        .iter_mut()
+        .filter(|it| !it.template.object.has_namespace)
+    {
+        for (own, claim) in std::mem::take(&mut pod.claims) {
+            let volume = chosen
+                .get(&(pod.template.object.namespace, claim.clone()))
+                .unwrap_or(&own);
+            for mount in pod
+                .job
+                .all_volumes_mut()
+                .take_while(|_| pod.template.spec.take(volume.len()))
+            {
+                if let Some(rest) = mount.strip_prefix(&own).filter(|it| it.starts_with(':')) {
+                    *mount = format!("{volume}{rest}");
+                }
             }
-            match self.sources.get(name) {
-                Some(Source::Mount(source, options)) => {
-                    mount.take(VALUE + source.len());
-                    let mut options: Vec<String> =
-                        options.iter().map(|it| (*it).to_owned()).collect();
-                    if is_read_only && !options.iter().any(|it| it == "ro") {
-                        options.push("ro".to_owned());
-                    }
-                    options.extend((!sub_path.is_empty()).then(|| format!("subpath={sub_path}")));
-                    let separator = if options.is_empty() { "" } else { ":" };
-                    job.volumes
-                        .push(format!("{source}:{target}{separator}{}", options.join(",")));
-                }
-                Some(Source::Memory(options)) => {
-                    let read_only = if is_read_only { ",ro" } else { "" };
-                    job.tmpfs.push(format!("{target}:{options}{read_only}"));
-                }
-                Some(Source::Files(files)) => {
-                    let mark = |name: &str, place| pod.mark_secret(container, name, place);
-                    job.files.push(FileRequest::Long(select(
-                        mount, files, &sub_path, &target, mark,
-                    )));
-                }
-                Some(Source::Invalid) => {}
-                None => mount.error(format!(
-                    "volume `{name}` is not declared in the pod's `volumes`"
-                )),
-            }
+            pod.claims.insert(volume.clone(), claim);
         }
     }
 }
 
-/// Removes leading, trailing and repeated slashes.
-fn normalize(path: &str) -> String {
-    let parts = path.split('/').filter(|part| !["", "."].contains(part));
-    parts.collect::<Vec<_>>().join("/")
-}
-
-/// Returns the file or directory at `path` in a volume. As in Kubernetes, a missing path is an empty directory.
-/// `mark` gets the name and the place of each secret value in it.
-fn select(
-    mount: Field<'_>,
-    files: &Files,
-    path: &str,
-    target: &str,
-    mark: impl Fn(&str, SecretPlace),
-) -> FileEntry {
-    mount.take(3 * FILE);
-    let mut entry = FileEntry {
-        dest: Some(target.to_owned()),
-        ..FileEntry::default()
-    };
-    let take = |(file, secret): &(InlineFile, Option<String>), path: Option<&str>| {
-        let texts = file.text.iter().chain(&file.base64).map(String::len);
-        if !mount.take(FILE + texts.sum::<usize>() + target.len() + 2 * path.map_or(0, str::len)) {
-            return InlineFile::default();
-        }
-        if let Some(name) = secret {
-            let (dest, path) = (target.to_owned(), path.map(str::to_owned));
-            mark(name, SecretPlace::File { dest, path });
-        }
-        file.clone()
-    };
-    if let Some(file) = files.get(path).map(|file| take(file, None)) {
-        (entry.text, entry.base64, entry.mode) = (file.text, file.base64, file.mode);
-        return entry;
+/// Returns an NFS share. The kernel does not negotiate the version.
+fn nfs(source: Field<'_>, mut options: Vec<String>) -> Source {
+    if !options
+        .iter()
+        .any(|it| it.starts_with("vers=") || it.starts_with("nfsvers="))
+    {
+        options.push("vers=4".to_owned());
     }
-    let prefix = if path.is_empty() {
-        String::new()
-    } else {
-        format!("{path}/")
+    options.push(format!("addr={}", source.get("server").required().string()));
+    let storage = Storage::Remote {
+        kind: "nfs".to_owned(),
+        device: format!(":{}", source.get("path").required().string()),
+        options: options.join(","),
     };
-    let below = files.range(prefix.clone()..).map_while(|(name, file)| {
-        let name = name.strip_prefix(&prefix).filter(|_| mount.take(0))?;
-        Some((name.to_owned(), take(file, Some(name))))
-    });
-    entry.entries = Some(below.collect());
-    entry
+    Source::Scratch(Some(storage), source.get("readOnly").is_true())
 }
 
 fn unsupported(source: Field<'_>) -> Source {
@@ -272,44 +232,29 @@ fn host_path(source: Field<'_>) -> Source {
     if kind == Some("FileOrCreate") {
         source
             .get("type")
-            .warn("the file is not created; it must exist on the node");
+            .warn("`type: FileOrCreate` does not create the file; it must exist on the node");
     }
     let path = source.get("path").required();
     if path.text().is_some_and(|path| !path.starts_with('/')) {
         path.refuse("`path` must be absolute");
     }
     let creates = source.key == "hostPath" && matches!(kind, None | Some("DirectoryOrCreate"));
-    Source::Mount(
+    Source::Host(
         path.string().to_owned(),
         creates.then_some("create").into_iter().collect(),
+        kind.is_some_and(|it| !it.starts_with("Directory")),
     )
 }
 
-fn empty_dir(pod: &Template<'_>, name: &str, source: Field<'_>) -> Source {
-    if source.get("medium").one_of(&["Memory"]).is_some() {
-        let mounts = pod
-            .containers()
-            .flat_map(|it| it.get("volumeMounts").items());
-        if mounts
-            .filter(|mount| mount.get("name").string() == name)
-            .count()
-            <= 1
-        {
-            let limit = source.get("sizeLimit");
-            let size = limit.text().and_then(|size| {
-                let bytes = Quantity::from(size).disk("sizeLimit");
-                bytes.map_err(|error| limit.refuse(error)).ok()
-            });
-            let size = size.map(|bytes| format!(",size={bytes}"));
-            // Allow executables, as a directory on disk does.
-            return Source::Memory(format!("exec{}", size.unwrap_or_default()));
-        }
-        source.warn(format!(
-            "`{name}` is stored on disk, because it is mounted more than once"
-        ));
-    }
-    // The name of a volume needs two characters.
-    Source::Mount(format!("{name:_<2}"), vec!["scope=task"])
+fn empty_dir(source: Field<'_>) -> Source {
+    let memory = source.get("medium").one_of(&["Memory"]).map(|_| {
+        let limit = source.get("sizeLimit");
+        let size = limit
+            .text()
+            .map(|size| Quantity::from(size).disk("sizeLimit"));
+        Storage::Memory(size.and_then(|size| size.map_err(|error| limit.refuse(error)).ok()))
+    });
+    Source::Scratch(memory, false)
 }
 
 /// Reads the keys of a claim that do not depend on a pod.
@@ -400,9 +345,10 @@ pub(super) fn persistent_volume(spec: Field<'_>) -> Source {
     let sources = ["hostPath", "local", "nfs", "csi", "iscsi"].map(|key| spec.get(key));
     match sources.into_iter().find(|source| source.exists()) {
         Some(source) if ["hostPath", "local"].contains(&source.key) => host_path(source),
+        Some(source) if source.key == "nfs" => nfs(source, spec.get("mountOptions").texts()),
         Some(source) => unsupported(source),
         None => {
-            spec.error("the volume has no supported source; use `hostPath` or `local`");
+            spec.error("the volume has no supported source; use `hostPath`, `local` or `nfs`");
             Source::Invalid
         }
     }

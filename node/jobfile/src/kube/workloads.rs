@@ -1,6 +1,7 @@
 //! The kinds that become jobs.
 
 use starling_api::{OverlapPolicy, RestartPolicy, RunsOn, UpdateOrder, UpdateRequest};
+use starling_spec::sharing::SetMember;
 use starling_spec::{After, Condition};
 
 use super::field::Field;
@@ -60,7 +61,11 @@ fn service<'a>(spec: Field<'a>, template: Template<'a>, mut update: UpdateReques
     template.spec.get("restartPolicy").one_of(&["Always"]);
     let mut pod = template.read();
     pod.job.restart = Some(RestartPolicy::Always);
-    update.watch = spec.get("minReadySeconds").number().map(seconds);
+    update.watch = spec
+        .get("minReadySeconds")
+        .number()
+        .filter(|it| *it > 0)
+        .map(seconds);
     pod.job.update = (update != UpdateRequest::default()).then_some(update);
     pod
 }
@@ -89,6 +94,9 @@ fn deployment<'a>(spec: Field<'a>, mut template: Template<'a>) -> Pod<'a> {
     }
     let mut pod = service(spec, template, update);
     pod.job.count = replicas;
+    if !pod.template.is_single {
+        pod.template.warn_of_address(&pod.job);
+    }
     pod
 }
 
@@ -108,13 +116,14 @@ fn daemon_set<'a>(spec: Field<'a>, mut template: Template<'a>) -> Pod<'a> {
     update_strategy(spec);
     let mut pod = service(spec, template, UpdateRequest::default());
     pod.job.on = Some(RunsOn::EachNode);
+    pod.template.warn_of_address(&pod.job);
     pod
 }
 
 fn update_strategy(spec: Field<'_>) {
     let kind = spec.get("updateStrategy").get("type");
     if kind.one_of(&["RollingUpdate", "OnDelete"]) == Some("OnDelete") {
-        kind.warn("`OnDelete` is treated as `RollingUpdate`: applying a changed manifest replaces the replicas");
+        kind.warn("`type: OnDelete` is treated as `RollingUpdate`: applying a changed manifest replaces the replicas");
     }
 }
 
@@ -129,7 +138,7 @@ fn limited(field: Field<'_>, count: u32) -> u32 {
     count
 }
 
-/// Returns one service per replica, so that each has its own name and volumes.
+/// Returns one service per replica, so that each has its own name and volumes. Together they are a set.
 fn stateful_set<'a>(spec: Field<'a>, template: impl Fn() -> Template<'a>) -> Vec<Pod<'a>> {
     let replicas = limited(
         spec.get("replicas"),
@@ -163,6 +172,13 @@ fn stateful_set<'a>(spec: Field<'a>, template: impl Fn() -> Template<'a>) -> Vec
         };
         let mut pod = service(spec, template, update);
         pod.job.count = replicas.min(1);
+        let name = pod.template.object.name.to_owned();
+        crate::options::edit(&mut pod.job, |it| {
+            it.set = Some(SetMember { name, ordinal })
+        });
+        if replicas > 1 {
+            pod.template.warn_of_address(&pod.job);
+        }
         pod.job.hostname = pod
             .job
             .host_network

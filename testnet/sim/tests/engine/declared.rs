@@ -1,6 +1,7 @@
 //! Declared services and schedules. The composed fuzzer covers concurrent commands.
 
 mod roles;
+mod sets;
 
 use std::time::Duration;
 

@@ -69,7 +69,7 @@ fn tasks_that_take_the_same_port_run_on_different_nodes() {
         assert_eq!((first.len(), hosts.len()), (4, 4), "{seed}");
         let reasons = reasons(&world, owner, job);
         assert_eq!(reasons.len(), 4, "{reasons:?}");
-        let taken = "port 8080 is in use by another task";
+        let taken = "port 8080 is in use by another task or the ingress";
         assert!(reasons.iter().all(|why| why == taken), "{reasons:?}");
         // Another port number and another protocol are still free.
         for port in ["8081:80", "8080:80/udp"] {
@@ -121,4 +121,30 @@ fn a_task_waits_for_a_port_used_by_another_owner() {
             "{seed}"
         );
     }
+}
+
+#[test]
+fn a_task_avoids_the_nodes_whose_ingress_has_its_port() {
+    let (mut world, nodes) = with_containers(1, 4);
+    let add_ingress = |world: &mut World, node: NodeId| {
+        let mut fixed = world.engine(node).unwrap().gossip().my_fixed().clone();
+        fixed.labels.insert(
+            starling_wire::labels::INGRESS_LISTENERS.into(),
+            "[::]:80,0.0.0.0:443".into(),
+        );
+        world.input(node, starling_engine::Input::Fixed(fixed));
+        world.run_for(5 * SECOND);
+    };
+    nodes[..3]
+        .iter()
+        .for_each(|node| add_ingress(&mut world, *node));
+    let job = world.submit(nodes[0], web(2, "80:8080")).unwrap();
+    world.run_for(20 * SECOND);
+    assert_eq!(
+        Vec::from_iter(running(&world, nodes[0], job).iter().map(|it| it.0)),
+        [nodes[3]]
+    );
+    add_ingress(&mut world, nodes[3]);
+    assert!(world.submit(nodes[0], web(1, "443:8443")).is_err());
+    assert!(world.submit(nodes[0], web(1, "443:8443/udp")).is_ok());
 }

@@ -55,6 +55,7 @@ pub(crate) fn messages() -> [(&'static str, JobMessage); 13] {
         is_leased: true,
         is_gated: true,
         planned: 60,
+        member: None,
     };
     let rows = vec![
         Entry::Project(Project {

@@ -29,7 +29,11 @@ impl Comparison<'_> {
                     continue;
                 }
                 ("bind", _) => absolute(&source),
-                (_, Value::String(device)) => absolute(device),
+                (_, Value::String(device))
+                    if text(&declared["driver_opts"]["o"]).contains("bind") =>
+                {
+                    absolute(device)
+                }
                 _ => text(&declared["name"]),
             };
             let subpath = text(&mount["volume"]["subpath"]);
@@ -158,7 +162,9 @@ impl Comparison<'_> {
         let links = entries(&self.model["services"]).flat_map(|(_, it)| texts(&it["links"]));
         let links =
             links.filter_map(|it| Some(it.strip_prefix(self.name)?.strip_prefix(':')?.to_owned()));
-        let container = self.get("container_name").as_str().map(str::to_owned);
+        let container = ["container_name", "hostname"]
+            .into_iter()
+            .filter_map(|key| self.get(key).as_str().map(str::to_owned));
         let names: Vec<_> = links
             .chain(container)
             .chain([self.name.to_owned()])

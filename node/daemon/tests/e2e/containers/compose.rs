@@ -127,10 +127,9 @@ volumes:
     std::fs::write(&file, &text).unwrap();
     let path = file.to_str().unwrap();
     let output = world.cli(0, &["apply", "-f", path, "--on", "node-1"]).await;
-    let warned = output
-        .err
-        .lines()
-        .find(|line| !line.starts_with("waiting "));
+    let warned = output.err.lines().find(|line| {
+        !line.starts_with("waiting ") && !line.contains("`healthcheck` stops a container")
+    });
     assert_eq!(warned, None, "unexpected warning");
     let lines = output.ok();
     let jobs = ids(&lines);

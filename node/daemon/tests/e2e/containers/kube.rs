@@ -91,12 +91,12 @@ spec: {{selector: {{app: web}}, ports: [{{port: 80}}]}}
     assert!(planned.out.contains("~ web  changed: count"), "{planned:?}");
     std::fs::write(
         &file,
-        text.replace("restartPolicy: Never", "shareProcessNamespace: true"),
+        text.replace("restartPolicy: Never", "setHostnameAsFQDN: true"),
     )
     .unwrap();
     let error = world.cli(0, &["apply", "-f", path]).await.fails(2);
     assert!(
-        error.contains("app.yaml:9: Job sum: `shareProcessNamespace`"),
+        error.contains("app.yaml:9: Job sum: `setHostnameAsFQDN`"),
         "{error}"
     );
     each_node_has_its_own(&world, &runtime.image).await;

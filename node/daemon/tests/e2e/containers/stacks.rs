@@ -220,7 +220,7 @@ async fn a_web_application_with_database_and_cache() {
         assert_ne!(output.err.contains(pair), is_root(), "{output:?}");
     }
     let (jobs, warnings) = stack.apply(&world).await;
-    assert_eq!(warnings, [""; 0]);
+    assert_eq!(warnings, ["healthcheck"]);
     wait_for_page(port, "postgres and redis").await;
     let listed = world.cli(0, &["ps", jobs.last().unwrap()]).await.ok();
     assert!(listed.contains("running ("), "{listed}");
@@ -252,7 +252,7 @@ async fn a_media_stack() {
     assert!(elsewhere.contains("--on node-0"), "{elsewhere}");
     let (_, mut warnings) = stack.apply(&world).await;
     warnings.dedup();
-    assert_eq!(warnings, ["container_name", "logging"]);
+    assert_eq!(warnings, ["container_name"]);
     // Bind mount directories next to the file are created on this machine.
     let config = std::fs::read_to_string(stack.directory.join("config/jellyfin/system.xml"));
     assert_eq!(config.unwrap(), "of 1000:1000\n");
@@ -282,10 +282,7 @@ async fn a_monitoring_stack() {
     std::fs::write(stack.directory.join("prometheus.yml"), targets).unwrap();
     std::fs::write(stack.directory.join("grafana-password.txt"), "hunter2").unwrap();
     let (_, warnings) = stack.apply(&world).await;
-    assert_eq!(
-        warnings,
-        ["expose", "deploy.restart_policy.delay", "rslave"]
-    );
+    assert_eq!(warnings, ["deploy.restart_policy.delay", "rslave"]);
     let prometheus = "prometheus of node-exporter cadvisor";
     let page = format!("{prometheus}  for who knows hunter2");
     wait_for_page(port, &page).await;

@@ -108,7 +108,10 @@ async fn ready_tasks(
             let name = format!("starling-{}-{}-{}", task.id, task.epoch, &node.id[..8]);
             if !known.contains_key(&name) {
                 let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
-                let address = docker(&["inspect", "-f", format, &name]).unwrap();
+                let [of_task, of_node] = [("task", &task.id), ("node", &node.id)]
+                    .map(|(key, value)| format!("label=starling.{key}={value}"));
+                let id = docker(&["ps", "-ql", "-f", &of_task, "-f", &of_node]).unwrap();
+                let address = docker(&["inspect", "-f", format, id.trim()]).unwrap();
                 known.insert(name.clone(), address.trim().parse().unwrap());
             }
             ready.push((name.clone(), known[&name]));

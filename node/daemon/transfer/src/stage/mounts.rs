@@ -12,11 +12,17 @@ use starling_wire::{JobFile, Volume};
 use super::{MOUNTS, TASK_DIR, path_to_string};
 
 /// The directory of volumes with `scope=task`.
-const VOLUMES: &str = "volumes";
+pub(super) const VOLUMES: &str = "volumes";
 
 /// Gives each container the task directory, its files, and its volumes with `scope=task`. Blocks.
 pub(super) fn add(launch: &mut Launch, files: &[JobFile], staged: &Path) -> Result<(), String> {
     let fs_group = launch.container.as_ref().and_then(|main| main.fs_group);
+    // The container runtime mounts these.
+    let storage = launch
+        .container
+        .as_ref()
+        .map(|main| main.options().storage)
+        .unwrap_or_default();
     let share = |path: &Path, is_writable| {
         fs_group.map_or(Ok(()), |group| share_with_group(path, group, is_writable))
     };
@@ -40,7 +46,11 @@ pub(super) fn add(launch: &mut Launch, files: &[JobFile], staged: &Path) -> Resu
         .map(|step| (step.name.as_str(), &mut step.container));
     for (step, container) in steps.chain([("", &mut launch.container)]) {
         let Some(container) = container else { continue };
-        for volume in container.volumes.iter_mut().filter(|it| it.per_task) {
+        for volume in container
+            .volumes
+            .iter_mut()
+            .filter(|it| it.per_task && !storage.contains_key(&it.source))
+        {
             let dir = staged.join(VOLUMES).join(&volume.source);
             if !dir.exists() {
                 // The containers' users come from their images. The staging directory keeps other users out.

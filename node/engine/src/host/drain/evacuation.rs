@@ -154,7 +154,12 @@ impl Host {
             let moves = !self.is_leaving()
                 && self.can_release_volumes(&spec)
                 && destinations(&spec, ctx.me, ctx).any(is_free);
-            return if moves { Action::Evict } else { Action::Keep };
+            return match (moves, &spec.sharing.set) {
+                (false, _) => Action::Keep,
+                (true, None) => Action::Evict,
+                // Its owner knows whether the set can spare it.
+                (true, Some(_)) => Action::Move,
+            };
         }
         let owner = ctx.gossip.member(&held.owner());
         let owner = owner.filter(|owner| owner.state.is_live());

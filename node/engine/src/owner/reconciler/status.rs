@@ -72,7 +72,7 @@ impl Owner {
     }
 
     /// The update that is replacing a job.
-    pub(super) fn update_of(&self, id: JobId) -> Option<&Job> {
+    pub(in crate::owner) fn update_of(&self, id: JobId) -> Option<&Job> {
         self.workloads
             .successor(id, &self.jobs)
             .filter(|next| next.is_updating() && !next.is_rolled_back())
@@ -198,6 +198,7 @@ impl Owner {
             is_leased,
             is_gated: job.is_gated(),
             planned: if job.state.is_over() { job.planned } else { 0 },
+            member: self.member_status(job),
         };
         (current, definition)
     }

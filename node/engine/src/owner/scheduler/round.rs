@@ -25,6 +25,7 @@ use crate::job::{Job, QueueKey, SearchLog};
 use crate::owner::Owner;
 use crate::owner::jobs::Jobs;
 use crate::owner::leases::grants::could_start;
+use crate::owner::sets::sibling_hosts;
 use crate::owner::zones::Spread;
 use crate::scout;
 use crate::trust::has_excluded_nodes;
@@ -35,6 +36,8 @@ pub(super) const ROUND_TASKS: u32 = 256;
 const MAX_ROUNDS: usize = 64;
 /// Maximum number of probes for a job about which only hosts can decide.
 const MAX_HOST_PROBES: usize = 64;
+/// Delay of a round while another member of the job's set has one.
+const SIBLING_DELAY: Duration = Duration::from_millis(20);
 
 /// A node's reply to a probe: its load, the number of tasks that it would accept, and a conflicting port or 0.
 type ProbeReply = (NodeLoad, u32, u16);
@@ -309,6 +312,18 @@ impl Owner {
     fn start_round(&mut self, key: QueueKey, ctx: &mut Ctx<'_>) {
         if self.awaits_others(key.job, ctx) {
             return self.block_on_others(key, ctx);
+        }
+        if self.places_sibling(key.job) {
+            return self
+                .scheduler
+                .postpone(&key, ctx.now + SIBLING_DELAY, &mut self.timers);
+        }
+        let siblings = self
+            .jobs
+            .get(&key.job)
+            .map(|job| sibling_hosts(&job.spec, &self.jobs, self.declarations(), ctx.me));
+        if let Some((siblings, job)) = siblings.zip(self.jobs.get_mut(&key.job)) {
+            job.siblings = siblings;
         }
         let request = self.scheduler.request();
         let Some(job) = self.jobs.get(&key.job) else {

@@ -67,8 +67,8 @@ impl Placer<'_> {
         let sees_all =
             zones::is_spread(job) && (job.spec.sharing.spread.is_some() || zones::has_several(ctx));
 
-        // A scout may suggest only nodes that were declined.
-        let sees_all = sees_all || job.batch.avoids_any(ctx.now);
+        // A scout may suggest only nodes that were declined, or that run other members of the job's set.
+        let sees_all = sees_all || job.spec.sharing.set.is_some() || job.batch.avoids_any(ctx.now);
         policy.live && policy.scouts && !job.is_host_bound() && !sees_all
     }
 

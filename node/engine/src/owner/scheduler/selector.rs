@@ -138,7 +138,7 @@ impl<'a> Selector<'a> {
                 has_predecessor: shares_ports && runs(job.spec.replaces),
                 has_refused: asked.contains(id) && job.may_conflict(),
                 was_asked: asked.contains(id),
-                replicas: spread.as_ref().map(|it| it.beside(id)),
+                replicas: spread.as_ref().map(|it| it.rank(id)),
                 distance: sites.as_ref().map_or(0.0, |it| it.distance(id)),
                 ..self.restrictions(&node)
             };

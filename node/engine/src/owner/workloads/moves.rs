@@ -22,6 +22,7 @@ use crate::effect::{CommandError, EventKind, Reply};
 use crate::job::{Job, JobState, Task, TaskState};
 use crate::owner::Owner;
 use crate::owner::events::emit;
+use crate::owner::sets::DRAIN_NOTICE;
 use crate::owner::timers::Timer;
 use crate::replicas::{DRAIN_PERIOD, destinations, is_service, takes_connections};
 
@@ -122,6 +123,8 @@ enum Replacement {
 #[derive(Debug, Default)]
 pub(in crate::owner) struct Moves {
     all: BTreeMap<TaskId, Move>,
+    /// The members of sets whose hosts ask for a move, each with its host and the time of the first request.
+    notices: BTreeMap<TaskId, (NodeId, Time)>,
 }
 
 impl Moves {
@@ -184,6 +187,7 @@ impl Moves {
 
     pub(super) fn forget_job(&mut self, job: JobId) {
         self.all.retain(|id, _| id.job != job);
+        self.notices.retain(|id, _| id.job != job);
     }
 }
 
@@ -224,6 +228,12 @@ impl Owner {
                 entry.urgent |= urgent;
             }
         }
+        let is_current =
+            |id: &TaskId, host: NodeId| host != from || tasks.iter().any(|it| it.0 == *id);
+        self.workloads
+            .moves
+            .notices
+            .retain(|id, it| is_current(id, it.0));
         // Cancels first: a host that has stopped draining is about to offer its capacity to the replacement.
         self.advance_moves(ctx);
         let mut misdirected = BTreeSet::new();
@@ -261,6 +271,17 @@ impl Owner {
         if !is_free || !is_wanted || self.workloads.moves.contains(id) {
             return;
         }
+        if job.spec.sharing.set.is_some() && !urgent {
+            let notice = self
+                .workloads
+                .moves
+                .notices
+                .entry(id)
+                .or_insert((from, ctx.now));
+            if ctx.now < notice.1 + DRAIN_NOTICE {
+                return;
+            }
+        }
         let update = settings(&job.spec);
         let budget = job.spec.sharing.max_unavailable.unwrap_or(update.at_once);
         if self.moves_in_progress(job, urgent, ctx.now) >= update.at_once.max(budget) as usize {
@@ -278,7 +299,13 @@ impl Owner {
             job.spec.partition == Partition::Stop || job.spec.binding_volumes().next().is_some();
         if has_room && !is_exclusive && update.order != Order::StopFirst {
             self.start_replacement(id, entry, ctx);
-        } else if urgent || task.ready_since.is_none() || self.unavailable(job) < budget {
+        } else if urgent
+            || task.ready_since.is_none()
+            || self
+                .unavailable(job)
+                .saturating_add(self.unavailable_siblings(job, ctx))
+                < budget
+        {
             entry.withdraw(&job.spec, ctx.now);
             self.add_move(id, entry, ctx);
         }

@@ -16,6 +16,7 @@ use crate::context::Ctx;
 use crate::invariant::violated;
 use crate::job::{Job, QueueKey, Task, TaskState};
 use crate::owner::Owner;
+use crate::owner::sets::sibling;
 use crate::proofs::facts::name_hash;
 use crate::versions::knows_v4;
 
@@ -244,7 +245,11 @@ impl Owner {
                 .declarations()
                 .service(&(spec.project.clone(), after.name.clone()));
             let is_applied = service.zip(spec.version()).is_some_and(|(it, version)| {
-                it.definition.stamp.at >= version.definition && self.declarations().should_run(it)
+                // A set has its own order of updates.
+                let definition = self.declarations().definition(it.definition.value);
+                it.definition.stamp.at >= version.definition
+                    && self.declarations().should_run(it)
+                    && definition.is_none_or(|it| sibling(&spec, it).is_none())
             });
             is_first || is_applied || spec.pipeline.jobs.contains_key(&after.name)
         };

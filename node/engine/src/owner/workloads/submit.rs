@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rand::RngExt;
-use starling_placement::{NodeFacts, Priority, could_ever};
+use starling_placement::{Miss, NodeFacts, Priority, could_ever};
 use starling_wire::declared::Version;
 use starling_wire::job::{MAX_SPEC_BYTES, Partition};
 use starling_wire::jobs::JobMessage;
@@ -463,7 +463,9 @@ fn check_possible(spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), CommandError> {
             labels: &fixed.labels,
             platform: &fixed.platform,
         };
-        match could_ever(&need, &facts) {
+        let port = spec.port_of_ingress(&fixed.labels);
+        match could_ever(&need, &facts).and_then(|()| port.map_or(Ok(()), |it| Err(Miss::Port(it))))
+        {
             Ok(()) => return Ok(()),
             Err(miss) if misses.len() < MAX_MISSES => {
                 misses.push(NearMiss {

@@ -240,13 +240,17 @@ impl Owner {
 
     /// Makes the next step of an update, if the previous one has taken effect.
     fn advance_update(&mut self, id: JobId, before: JobId, ctx: &mut Ctx<'_>) {
-        if let Some(why) = self.failed_dependency(id) {
+        if let Some(why) = self
+            .failed_dependency(id)
+            .or_else(|| self.failed_in_set(id))
+        {
             return self.fail_update(id, OnFailure::RollBack, &why, ctx);
         }
         let offline = self
             .needs_offline_node(id, before, ctx)
             .then(|| OFFLINE_WAIT.to_owned());
-        if let Some(reason) = offline.or_else(|| self.awaited_by_update(id, before, ctx)) {
+        let awaited = offline.or_else(|| self.awaited_by_update(id, before, ctx));
+        if let Some(reason) = awaited.or_else(|| self.awaited_in_set(id, ctx)) {
             self.workloads.updates.set_reason(id, &reason);
             return self.workloads.updates.reset_progress(id);
         }

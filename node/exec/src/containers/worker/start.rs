@@ -12,13 +12,13 @@ use starling_wire::{Container, Outcome, Step, TaskId};
 use tokio::time::{Instant, sleep};
 
 use super::{RETRY_DELAY, Role, START_TIMEOUT, Worker, stop_requested};
-use crate::containers::client::{RuntimeClient, StartError, is_name_conflict};
+use crate::containers::client::{RuntimeClient, StartError, is_missing, is_name_conflict};
 use crate::containers::image::Image;
 use crate::containers::notes::Note;
 use crate::containers::output::Output;
 use crate::containers::{
-    MAX_CONCURRENT_STARTS, Shared, Sockets, anonymous, create, exits, image, isolated, labels,
-    networks, remove, resolvers, sandbox, secrets, subpaths,
+    Containers, MAX_CONCURRENT_STARTS, Shared, Sockets, anonymous, create, exits, identity, image,
+    isolated, labels, mounts, networks, remove, resolvers, sandbox, secrets, storage, subpaths,
 };
 
 /// How long a start waits for a runtime that has not responded since the daemon started. It may be starting too.
@@ -118,18 +118,30 @@ impl Worker {
             false => 1,
         };
         let _permits = shared.starts.acquire_many(permits).await;
+        if self.continues_earlier_attempt(client).await? {
+            return Ok(());
+        }
+        let leader = labels::name(self.key, &shared.node);
         let container = &mut container.clone();
         container.image.clone_from(&image.reference);
+        mounts::keep_prepared_empty(container);
+        storage::resolve(client, &leader, container).await?;
         anonymous::mount(&shared, self.key, container, &image.volumes)?;
         let _pins = subpaths::resolve(client, shared.home.as_ref(), &self.name, container).await?;
-        let container = &resolvers::ensure(&shared, client, container).await?;
-        let launch = &*secrets::resolve(launch).map_err(StartError::Refused)?;
+        let container = &mut resolvers::ensure(&shared, client, container).await?;
+        let launch = &mut secrets::resolve(launch)
+            .map_err(StartError::Refused)?
+            .into_owned();
+        let address = self.own_address(container).await?;
+        identity::fill_in(launch, container, address);
         let (mut body, unsupported) = create::body(launch, container, shared.origin(), client.can);
         if let Some(parent) = isolated::confine(&shared, client, launch, container).await? {
             body.host_config.get_or_insert_default().cgroup_parent = Some(parent);
         }
-        if !self.role.is_leader() && !container.runtime.host_network {
-            sandbox::join(client, &mut body, &labels::name(self.key, &shared.node));
+        match self.role {
+            Role::Only => {}
+            Role::Sandbox => sandbox::offer(&mut body, &container.options()),
+            Role::Main | Role::Step => sandbox::join(client, &mut body, container, &leader),
         }
         for what in unsupported {
             shared
@@ -158,8 +170,8 @@ impl Worker {
             let (options, body) = (Some(options.clone()), body.clone());
             client.docker.create_container(options, body)
         };
-        match create().await {
-            Ok(_) => {}
+        let created = match create().await {
+            Ok(created) => created,
             Err(error) if is_name_conflict(&error) => {
                 let found = exits::inspect(client, &self.name, &shared.node).await;
                 let found = found.map_err(|error| StartError::of("", &error))?;
@@ -169,9 +181,12 @@ impl Worker {
                 }
                 // The container never ran, or was terminated by a reboot.
                 remove(client, &self.name).await;
-                create().await.map_err(|error| StartError::of("", &error))?;
+                create().await.map_err(|error| StartError::of("", &error))?
             }
-            Err(error) => return Err(StartError::of("", &error)),
+            Err(error) => return Err(networks::explain(&error, &container.runtime)),
+        };
+        if let Some(name) = container.runtime.labels.get(labels::NAME) {
+            self.take_name(client, created.id, name).await;
         }
         networks::join_rest(client, &self.name, &container.runtime, &shared.node).await?;
         if self.role == Role::Sandbox {
@@ -189,7 +204,62 @@ impl Worker {
             Err(Error::DockerResponseServerError {
                 status_code: 304, ..
             }) => Ok(()),
-            Err(error) => Err(StartError::of("", &error)),
+            Err(error) => Err(networks::explain(&error, &container.runtime)),
+        }
+    }
+
+    /// Whether an earlier attempt has renamed and started the container. One that never ran is removed.
+    async fn continues_earlier_attempt(
+        &mut self,
+        client: &RuntimeClient,
+    ) -> Result<bool, StartError> {
+        let (shared, key) = (&self.shared, self.key);
+        let Some(id) = shared.main_id(key).filter(|_| self.role.is_main()) else {
+            return Ok(false);
+        };
+        match exits::inspect(client, &id, &shared.node).await {
+            Ok(found) if found.is_worth_keeping(&shared.boot, false) => {
+                self.name = id;
+                return Ok(true);
+            }
+            Err(error) if !is_missing(&error) => return Err(StartError::of("", &error)),
+            _ => remove(client, &id).await,
+        };
+        shared.notes.change(key, |note| note.main_id = None);
+        self.name = match self.role {
+            Role::Main => labels::member_name(key, &shared.node, None),
+            _ => labels::name(key, &shared.node),
+        };
+        Ok(false)
+    }
+
+    /// Gives the container its name, once the note and the guard of its lease know its ID.
+    async fn take_name(&mut self, client: &RuntimeClient, id: String, name: &str) {
+        self.shared
+            .notes
+            .change(self.key, |note| note.main_id = Some(id));
+        if let Some(id) = self.shared.main_id(self.key) {
+            self.containers().repeat_lease(self.key);
+            identity::rename(client, &id, name).await;
+            self.name = id;
+        }
+    }
+
+    /// The address of the sandbox, if the container asks for it.
+    async fn own_address(&self, container: &Container) -> Result<Option<String>, StartError> {
+        if !identity::needs_address(container) || container.runtime.host_network {
+            return Ok(None);
+        }
+        let address = self.containers().address_of(self.key).await;
+        let missing = || {
+            StartError::Refused("the container runtime reports no address for the task".to_owned())
+        };
+        Ok(Some(address.ok_or_else(missing)?.to_string()))
+    }
+
+    fn containers(&self) -> Containers {
+        Containers {
+            shared: Arc::clone(&self.shared),
         }
     }
 }

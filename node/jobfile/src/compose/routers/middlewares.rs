@@ -54,7 +54,10 @@ pub(super) fn apply(
             return vec![format!("it has more than {MAX_MIDDLEWARES} middlewares")];
         }
         let applied = match local_name(&name).and_then(|name| definitions.get(name)) {
-            None => Err("is not defined by a label in this file".to_owned()),
+            None => Err(
+                "is not defined by a label in this file, or shared with `x-share-middlewares`"
+                    .to_owned(),
+            ),
             Some(None) => Err("has conflicting definitions".to_owned()),
             // The settings are split into lists, and a chain may repeat them.
             Some(Some(settings)) if !budget.take(16 * size(settings)) => return Vec::new(),

@@ -298,7 +298,17 @@ volumes:
     assert_eq!(engine.external_networks, ["web", "proxy"]);
     assert_eq!(engine.internal_networks, ["shop_db"]);
     let nfs = text.replace("type: none, o: bind", "type: nfs, o: addr=nas");
-    assert_eq!(composed(&nfs).unwrap_err().line, 15);
+    let share = composed(&nfs).unwrap().0.remove(0).job;
+    assert!(
+        share.volumes[3].ends_with(":scope=task")
+            && share.labels["starling/storage"].contains("addr=nas")
+    );
+    assert_eq!(
+        composed(&nfs.replace("type: nfs", "type: ext4"))
+            .unwrap_err()
+            .line,
+        15
+    );
 }
 
 #[test]

@@ -24,7 +24,12 @@ fn a_stateful_set_has_a_name_and_a_volume_per_replica() {
         json!([db["hostname"], db["fs_group"], db["ready"]["port"]]),
         json!(["db-1", 999, 5432])
     );
-    assert_eq!(db["health"]["start_period"], "160s");
+    assert!(
+        db["labels"]["starling/checks"]
+            .as_str()
+            .unwrap()
+            .contains("startup")
+    );
     let desired = read(SHOP).unwrap();
     assert_eq!(after(&desired)[..2], ["", "db-0:healthy"]);
     assert_eq!(
@@ -186,10 +191,10 @@ fn access_control_that_is_not_honoured_is_refused() {
 #[test]
 fn one_run_reports_the_problems_of_all_files() {
     let pod = pod_with(
-        "volumes: [{name: a, nfs: {server: nas}}]",
+        "volumes: [{name: a, csi: {driver: nas}}]",
         "envFrom: [{secretRef: {name: keys}}]\n    color: red",
     );
-    let service = "kind: Service\nmetadata: {name: db}\nspec:\n  selector: {app: db}\n";
+    let service = "kind: Service\nmetadata: {name: db}\nspec:\n  externalIPs: [192.0.2.1]\n  selector: {app: db}\n";
     let files = [
         ("a.yaml", &*pod),
         ("b.yaml", service),
@@ -199,10 +204,10 @@ fn one_run_reports_the_problems_of_all_files() {
         .unwrap_err()
         .to_string();
     let expected = [
-        ("a.yaml:5", "`nfs`"),
+        ("a.yaml:5", "`csi`"),
         ("a.yaml:8", "Secret `keys`"),
         ("a.yaml:9", "color"),
-        ("b.yaml:4", "app=db"),
+        ("b.yaml:4", "externalIPs"),
         ("c.yaml:2", "duplicate"),
     ];
     assert_eq!(error.lines().count(), expected.len(), "{error}");

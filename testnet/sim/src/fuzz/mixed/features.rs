@@ -95,6 +95,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(SERVICE, 45, "lost-after=5..15 holders=1..2"),
     row(SERVICE, 10, "keep"),
     row(SERVICE, 15, "each-node"),
+    row(SERVICE, 25, "member"),
     row(SERVICE, 25, "address"),
     row(SERVICE, 40, "ready=1..4000"),
     row(UPDATED, 20, "stop-first"),

@@ -8,7 +8,7 @@ use starling_wire::job::{Partition, Reconcile};
 use starling_wire::sizing::{Bounds, PerformanceTarget, TargetSource};
 use starling_wire::update::Order;
 use starling_wire::{
-    CopyPolicy, Digest, JobFile, JobSpec, Readiness, Restart, Schedule, Sizing, Update,
+    CopyPolicy, Digest, JobFile, JobSpec, Readiness, Restart, Schedule, SetMember, Sizing, Update,
 };
 
 use super::plan::Step;
@@ -254,6 +254,13 @@ fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
         }
         "keep" => spec.set_writes_in_minority(!spec.volume_copies.is_empty()),
         "each-node" => (spec.sharing.each_node, spec.count) = (true, 1),
+        "member" if !step.has("each-node") => {
+            let (name, ordinal) = ("set".into(), step.job.unwrap_or(0));
+            (spec.sharing.set, spec.count) = (Some(SetMember { name, ordinal }), 1);
+            if step.number("project") == 0 {
+                spec.project = "p1".into();
+            }
+        }
         "ready" => spec.ready = Some(readiness(Some(number))),
         "max-unavailable" => spec.sharing.max_unavailable = Some(number),
         "max-parallel" => spec.batch.max_parallel = Some(number),
