@@ -18,6 +18,7 @@ mod head;
 mod path;
 mod pool;
 mod published;
+mod raw_query;
 mod reply;
 mod routing;
 mod server;

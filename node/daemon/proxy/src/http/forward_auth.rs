@@ -8,13 +8,14 @@ use hyper::body::Incoming;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, EXPECT, HOST, HeaderMap, TE, UPGRADE};
 use hyper::http::request;
 use hyper::{Request, Response, StatusCode, Uri};
-use starling_wire::route::ForwardAuth;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use starling_wire::route::{ForwardAuth, SIGN_IN};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::either::Either;
 
 use crate::http::head;
-use crate::http::reply::Reply;
+use crate::http::reply::{self, Reply};
 use crate::http::routing::Match;
 use crate::http::site::Site;
 use crate::http::upstream::{self, Verification};
@@ -39,6 +40,17 @@ pub(crate) async fn authorize<S: Site>(
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         return Err(Reply::NoAuthServer);
     }
+    if let Some((_, page)) = auth
+        .url
+        .split_once(SIGN_IN)
+        .filter(|_| response.status() == StatusCode::UNAUTHORIZED)
+    {
+        let mut redirect = reply::redirect(&sign_in_url(page, request));
+        if redirect.status().is_redirection() {
+            *redirect.status_mut() = StatusCode::FOUND;
+        }
+        return Err(Reply::Denied(Box::new(redirect)));
+    }
     if !response.status().is_success() {
         let mut response = response.map(Body::new);
         head::for_client(&mut response);
@@ -53,6 +65,40 @@ pub(crate) async fn authorize<S: Site>(
         }
     }
     Ok(())
+}
+
+/// Fills in the variables of ingress-nginx, and adds the address to return to as `rd` unless the page has that.
+fn sign_in_url(page: &str, request: &request::Parts) -> String {
+    let text = |name: &str| {
+        request
+            .headers
+            .get(name)
+            .and_then(|it| it.to_str().ok())
+            .unwrap_or_default()
+    };
+    let (scheme, host, target) = (
+        text(head::FORWARDED_PROTO.as_str()),
+        text("host"),
+        request.uri.to_string(),
+    );
+    let escaped = utf8_percent_encode(&target, NON_ALPHANUMERIC).to_string();
+    let mut url = page.to_owned();
+    if !["?rd=", "&rd="].iter().any(|it| page.contains(it)) {
+        url.push(if page.contains('?') { '&' } else { '?' });
+        url.push_str("rd=$scheme://$http_host$escaped_request_uri");
+    }
+    // The target comes last, so that its text is not taken for a variable.
+    let values = [
+        ("$scheme", scheme),
+        ("$request_method", request.method.as_str()),
+        ("$host", &head::plain_host(host).unwrap_or_default()),
+        ("$http_host", host),
+        ("$escaped_request_uri", &escaped),
+        ("$request_uri", &target),
+    ];
+    values
+        .iter()
+        .fold(url, |url, (name, value)| url.replace(name, value))
 }
 
 fn is_listed(names: &[String], name: &str) -> bool {

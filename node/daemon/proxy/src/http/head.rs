@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use hyper::header::{
-    CONNECTION, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE,
-    PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue,
+    PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use hyper::http::{request, uri};
 use hyper::{Response, StatusCode, Uri, Version};
@@ -25,6 +25,8 @@ static HOP_BY_HOP: [HeaderName; 8] = [
 /// The prefix of headers that only proxies may set.
 pub(crate) const FORWARDED_BY: &str = "x-forwarded-";
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
@@ -229,11 +231,31 @@ fn set_forwarding_headers(
     if !headers.contains_key(FORWARDED_HOST) {
         replace(headers, FORWARDED_HOST, host);
     }
+    if !headers.contains_key(FORWARDED_PORT) {
+        let port = host
+            .rsplit_once(':')
+            .and_then(|it| it.1.parse::<u16>().ok());
+        headers.insert(
+            FORWARDED_PORT,
+            port.unwrap_or(if is_secure { 443 } else { 80 }).into(),
+        );
+    }
+    match address {
+        _ if !is_proxy => replace(headers, REAL_IP, &hops),
+        Some(address) if !headers.contains_key(REAL_IP) => {
+            replace(headers, REAL_IP, &address.to_string())
+        }
+        _ => {}
+    }
     Origin { address, is_secure }
 }
 
 /// Rewrites the head of a task's response.
 pub(crate) fn for_client<B>(response: &mut Response<B>) {
+    // The encoding decides the length (RFC 9112, 6.3).
+    if response.headers().contains_key(TRANSFER_ENCODING) {
+        response.headers_mut().remove(CONTENT_LENGTH);
+    }
     remove_hop_by_hop(response.headers_mut());
     // With the task's HTTP/1.0, a truncated body would look complete.
     *response.version_mut() = Version::HTTP_11;
@@ -297,7 +319,9 @@ mod tests {
             "host: App.example.com:8080",
             "x-forwarded-for: 192.0.2.1",
             "x-forwarded-host: App.example.com:8080",
+            "x-forwarded-port: 8080",
             "x-forwarded-proto: https",
+            "x-real-ip: 192.0.2.1",
         ];
         assert_eq!(lines, expected);
     }

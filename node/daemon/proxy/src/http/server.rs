@@ -27,6 +27,7 @@ use crate::http::forward::holding;
 use crate::http::handler::Handler;
 use crate::http::head::ClientInfo;
 use crate::http::pool::Owner;
+use crate::http::raw_query::{Masking, RawQueries};
 use crate::http::reply::Reply;
 use crate::http::site::Site;
 use crate::lock;
@@ -70,6 +71,7 @@ pub(crate) struct ClientConnection {
     requests: Mutex<(usize, Instant)>,
     /// Signals an HTTP/2 request.
     is_http2: Notify,
+    queries: Arc<RawQueries>,
     _held: (ClientPermit, Share),
 }
 
@@ -87,18 +89,21 @@ impl ClientConnection {
     }
 }
 
-/// Counts a request as in progress.
-struct OpenRequest(Arc<ClientConnection>);
+/// Counts a request as in progress. The flag is set if an HTTP/1 request may follow it.
+struct OpenRequest(Arc<ClientConnection>, bool);
 
 impl OpenRequest {
     fn new(connection: Arc<ClientConnection>) -> Self {
         lock(&connection.requests).0 += 1;
-        Self(connection)
+        Self(connection, false)
     }
 }
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
+        if self.1 {
+            self.0.queries.expect_request();
+        }
         let mut requests = lock(&self.0.requests);
         *requests = (requests.0 - 1, Instant::now());
     }
@@ -141,6 +146,7 @@ impl<S: Site> Server<S> {
             owner: self.handler.pool.owner(),
             requests: Mutex::new((0, Instant::now())),
             is_http2: Notify::new(),
+            queries: Arc::default(),
             _held: held,
         });
         let ended = match tls {
@@ -182,6 +188,7 @@ impl<S: Site> Server<S> {
             .max_concurrent_streams(MAX_STREAMS)
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_INTERVAL);
+        let stream = Masking::new(stream, Arc::clone(&client.queries));
         let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
         tokio::pin!(connection);
         // HTTP/1.1 cannot close an idle connection without racing with the client's next request.
@@ -218,9 +225,10 @@ impl<S: Site> Server<S> {
 
     async fn answer(
         self: Arc<Self>,
-        request: Request<Incoming>,
-        open: OpenRequest,
+        mut request: Request<Incoming>,
+        mut open: OpenRequest,
     ) -> Result<Response<Body>, Infallible> {
+        open.0.queries.restore(request.uri_mut());
         let is_stream = request.version() == Version::HTTP_2;
         let stream = is_stream.then(|| {
             open.0.is_http2.notify_one();
@@ -232,10 +240,8 @@ impl<S: Site> Server<S> {
         };
         let mut response = response.unwrap_or_else(Reply::into_response);
         self.handler.site.count(response.status());
-        if !is_stream
-            && response.status() != StatusCode::SWITCHING_PROTOCOLS
-            && self.draining.is_cancelled()
-        {
+        open.1 = !is_stream && response.status() != StatusCode::SWITCHING_PROTOCOLS;
+        if open.1 && self.draining.is_cancelled() {
             response
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("close"));

@@ -1,5 +1,6 @@
 //! Tests of the ingress server, with plain loopback servers as tasks.
 
+mod leniency;
 mod options;
 mod pool;
 mod protocols;

@@ -25,7 +25,11 @@ const WINDOW: u32 = 512 * 1024;
 
 pub(crate) fn http1_builder() -> conn::http1::Builder {
     let mut builder = conn::http1::Builder::new();
-    builder.max_headers(MAX_HEADERS);
+    // A proxy must repair both forms in a response (RFC 9112, 5.1 and 5.2).
+    builder
+        .max_headers(MAX_HEADERS)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .allow_spaces_after_header_name_in_responses(true);
     builder
 }
 
