@@ -12,7 +12,7 @@ use super::{Manager, POLL_INTERVAL, RETRY_DELAY};
 use crate::effect::{CommandError, Effect, Effects, EventKind, Reply, VolumeEffect};
 use crate::host::VolumeUsers;
 use crate::input::VolumeCheck;
-use crate::replicas::{is_service, start_key};
+use crate::replicas::{is_service, is_start, start_key};
 use crate::saved::volumes as rows;
 use crate::volumes::data::{Fault, LocalVolume, Seen};
 use crate::volumes::groups::is_pinned;
@@ -463,7 +463,8 @@ fn must_wait(
             || are_siblings
             || (may_be_related && waited < LINEAGE_TIMEOUT)
             || spec.key == start_key(other)
-            || theirs.key == start_key(job))
+            || theirs.key == start_key(job)
+            || (is_start(spec) && spec.key == theirs.key))
 }
 
 fn is_check_due(volume: &LocalVolume, in_engine: bool, now: Time) -> bool {
