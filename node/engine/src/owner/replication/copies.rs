@@ -7,7 +7,9 @@ use starling_wire::replicas::MAX_REPLICAS_PER_MESSAGE;
 use starling_wire::{JobId, NodeId, TaskId};
 
 use crate::context::Ctx;
+use crate::input::Target;
 use crate::invariant::{invariant, violated};
+use crate::job::JobState;
 use crate::owner::Owner;
 use crate::owner::timers::Timer;
 use crate::saved;
@@ -138,6 +140,20 @@ impl Owner {
             return;
         }
         job.refused_by.insert(peer);
+        // A run that an admin created unaware of its demotion can never start. The admins have their own.
+        if job.actor == ctx.me
+            && job.spec.run_of.is_some()
+            && job.state == JobState::Active
+            && ctx.is_admin(&peer)
+            && !ctx.is_admin(&ctx.me)
+            && !ctx.proofs.is_authorized(id, ctx.gossip)
+            && job.tasks.iter().all(|it| !it.state.is_placed())
+        {
+            let _ = self.stop(Target::Job(id), ctx);
+        }
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
         if job.actor == ctx.me && self.replace_owner(id, peer, ctx) {
             return;
         }
