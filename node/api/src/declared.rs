@@ -67,6 +67,9 @@ pub struct DeclaredProject {
     /// The time of the latest revision, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revised_ms: Option<u64>,
+    /// Whether the files of that revision were stored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_source: bool,
     /// Whether most admin nodes are unreachable. They may have a later revision.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_minority: bool,

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use starling_api::{Client, DeployEvent, DeployEventKind, JobRequest, Quantity};
+use starling_api::{Client, ClientError, DeployEvent, DeployEventKind, JobRequest, Quantity};
 use starling_deploy::plan::Plan;
 use starling_deploy::source::{Draft, Source};
 use starling_deploy::{Asked, ClusterState, Deployer, Rollout, is_service};
@@ -98,6 +98,9 @@ impl FileArgs {
             }
             None => Ok(ClusterState::default()),
         };
+        if let Err(refusal @ ClientError::Refused(_)) = state {
+            return Err(refusal.into());
+        }
         // A problem of the file comes before one of the connection.
         let source = draft.parse(Asked {
             cluster: state.as_ref().ok(),

@@ -243,6 +243,15 @@ async fn manifests_are_not_merged_with_outdated_ones() {
             .contains("most admin nodes")
     );
     apply(&world, &["one", "two"]).await.ok();
+
+    world.fleet.kill(0, true);
+    std::fs::remove_dir_all(world.member(0).dir.join("content")).unwrap();
+    world.boot(0).await;
+    let refused = apply(&world, &["one"]).await;
+    assert!(
+        refused.err.contains("cannot read the stored manifests"),
+        "{refused:?}"
+    );
     world.end().await;
 }
 

@@ -15,6 +15,7 @@ pub fn project(engine: &Engine, project: &str) -> DeclaredProject {
     let (table, mut view) = (engine.declarations(), DeclaredProject::default());
     (view.declares, view.taken_down) = (engine.declares(), table.is_taken_down(project));
     let (gossip, latest) = (engine.gossip(), table.revisions(project).last());
+    view.has_source = latest.is_some_and(|it| it.1.source.is_some());
     view.revised_ms = latest.map(|it| it.1.stamp.at.as_millis());
     let admins = gossip
         .members()

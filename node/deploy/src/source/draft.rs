@@ -103,6 +103,17 @@ impl Deployer<'_> {
                 .insert(project.clone(), declared.revised_ms.unwrap_or_default());
             state.in_minority |= declared.in_minority;
             let files = match self.client.source(project, None).await {
+                // The command's files would replace the stored ones.
+                Err(ClientError::Refused(mut error))
+                    if error.code == codes::GONE && declared.has_source && !declared.taken_down =>
+                {
+                    error.message = format!(
+                        "cannot read the stored manifests of `{project}`: {}",
+                        error.message
+                    );
+                    let remedy = "retry when the other admin nodes are reachable, or pass all manifests with --prune";
+                    return Err(ClientError::Refused(error.with_remedy(remedy)));
+                }
                 // Nothing is merged then, and the plan refuses to drop a name.
                 Err(ClientError::Refused(error))
                     if [
