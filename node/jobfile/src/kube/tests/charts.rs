@@ -248,3 +248,15 @@ fn an_invalid_job_is_described_with_the_manifests_key() {
         "{error}"
     );
 }
+
+#[test]
+fn an_annotation_for_a_sidecar_that_is_not_injected_has_no_effect() {
+    let with = |annotation: &str| {
+        let metadata =
+            format!("{{metadata: {{annotations: {{sidecar.istio.io/{annotation}: 'true'}}, ");
+        with_container("Deployment", "replicas: 1", "tty: false")
+            .replace("{metadata: {labels", &format!("{metadata}labels"))
+    };
+    assert_eq!(quiet(&with("rewriteAppHTTPProbers")).len(), 1);
+    assert!(composed(&with("inject")).is_err());
+}
