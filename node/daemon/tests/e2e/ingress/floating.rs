@@ -87,10 +87,6 @@ async fn has_problem(world: &World, text: &str) {
     .await;
 }
 
-fn others(than: usize) -> Vec<usize> {
-    (0..CLIENT).filter(|at| *at != than).collect()
-}
-
 #[tokio::test]
 async fn the_ingress_keeps_its_addresses_through_a_reload_a_drain_and_a_power_cut() {
     let Some(lan) = wires(4) else { return };
@@ -138,8 +134,16 @@ async fn the_ingress_keeps_its_addresses_through_a_reload_a_drain_and_a_power_cu
         .cli(first, &["drain", &world.member(first).name])
         .await
         .ok();
-    let second = holder(&lan, &others(first), V4).await;
-    assert_eq!(holder(&lan, &[0, 1, 2], V4).await, second);
+    // Two candidates may accept one offer, after which one of them yields.
+    let second = until(
+        "only another node has the address",
+        SOON,
+        async || match holders(&lan, &[0, 1, 2], V4).await[..] {
+            [at] if at != first => Ok(at),
+            ref all => Err(format!("{all:?}")),
+        },
+    )
+    .await;
     lan.disconnect(second).unwrap();
     world.fleet.kill(second, false);
     is_served(V4).await;
