@@ -18,13 +18,14 @@ use std::time::Duration;
 use starling_api::text::report;
 use starling_cli::CliError;
 use starling_local::identity::DataDir;
+use starling_local::shipping::Receiver;
 
 use crate::cli::{LogFormat, UpArgs};
 use admission::Entry;
 use machine::Machine;
 
 /// Runs the daemon until it shuts down.
-pub(crate) fn up(args: UpArgs) -> Result<ExitCode, CliError> {
+pub(crate) fn up(args: UpArgs, ship_logs: Option<Receiver>) -> Result<ExitCode, CliError> {
     start_log(args.log_format);
     starling_exec::raise_open_files();
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -38,7 +39,7 @@ pub(crate) fn up(args: UpArgs) -> Result<ExitCode, CliError> {
         .data_dir
         .clone()
         .map_or_else(starling_cli::default_data_dir, Ok)?;
-    let result = runtime.block_on(run(args, &dir));
+    let result = runtime.block_on(run(args, ship_logs, &dir));
     // A blocked thread, for example on a slow disk, must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_secs(1));
     let fallback = match result {
@@ -95,7 +96,11 @@ fn join_token(args: &UpArgs, data: &DataDir) -> Result<(Option<String>, bool), C
     Ok((Some(text), false))
 }
 
-async fn run(mut args: UpArgs, dir: &Path) -> Result<Shutdown, CliError> {
+async fn run(
+    mut args: UpArgs,
+    ship_logs: Option<Receiver>,
+    dir: &Path,
+) -> Result<Shutdown, CliError> {
     // Before the runner and the proxy start.
     if args
         .labels
@@ -120,7 +125,7 @@ async fn run(mut args: UpArgs, dir: &Path) -> Result<Shutdown, CliError> {
     let (created, has_jobs) = (admission.created, admission.has_jobs);
     let joined = async {
         let machine = Machine::open(&args, &data, &admission).await?;
-        services::run(&args, &data, admission, machine, store, saved).await
+        services::run(&args, ship_logs, &data, admission, machine, store, saved).await
     };
     let joined = joined.await;
     if joined.is_err() && unfinished {

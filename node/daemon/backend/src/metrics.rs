@@ -6,6 +6,7 @@ mod ingress;
 mod jobs;
 mod services;
 mod sharing;
+mod shipping;
 mod targets;
 mod volumes;
 mod work;
@@ -24,6 +25,7 @@ use starling_views::dates::Dates;
 
 pub(crate) use backups::backups;
 pub(crate) use services::service_connections;
+pub(crate) use shipping::shipping;
 
 /// Renders the metrics. `residents` are the tasks on this node.
 pub(crate) fn text(

@@ -36,6 +36,7 @@ pub struct NodeService {
     pub reserved_hosts: crate::ReservedHosts,
     /// The output of this node's tasks.
     pub logs: Logs,
+    pub shipper: Option<starling_local::shipping::Shipper>,
     /// The canary's latest pressure reading.
     pub felt: Arc<SharedPressure>,
     pub clock: Clock,
@@ -175,6 +176,7 @@ impl NodeService {
         };
         Ok(self.read(text).await?
             + &connections
+            + &metrics::shipping(self.shipper.as_ref())
             + &metrics::backups(self.backups.last_state(), self.date_ms()))
     }
 }

@@ -50,6 +50,13 @@ impl NodeService {
             found.host_without_key = self.ingress.uncertified_host();
         }
         let is_expelled = self.handle.roster().borrow().is_expelled(&self.net.node());
+        let shipping = self
+            .shipper
+            .as_ref()
+            .and_then(starling_local::shipping::Shipper::problem);
+        found
+            .problems
+            .extend(shipping.map(|text| (HealthLevel::Warning, None, text)));
         let notes = self.handle.notes();
         found
             .problems

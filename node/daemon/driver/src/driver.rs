@@ -23,6 +23,7 @@ use starling_exec::{
 use starling_local::clock::Clock;
 use starling_local::handle::{EventLog, Request};
 use starling_local::notes::Notes;
+use starling_local::shipping::Shipper;
 use starling_local::signals::Signals;
 use starling_local::trust::Published;
 use starling_net::NetEvent;
@@ -91,6 +92,7 @@ pub struct Parts {
     /// Publishes the engine's roster and date.
     pub trust: Published,
     pub notes: Arc<std::sync::Mutex<Notes>>,
+    pub shipper: Option<Shipper>,
     /// Publishes the progress of joining.
     pub join: watch::Sender<JoinState>,
 }
@@ -564,6 +566,9 @@ impl Driver {
                 } => {
                     let mut launch = launch(task, epoch, &spec, &self.name);
                     launch.note = note;
+                    if let Some(shipper) = &self.parts.shipper {
+                        shipper.follow((task, epoch), &spec);
+                    }
                     launch.lease = lease.map(|until| self.parts.clock.monotonic(until));
                     if let Err(reason) = self.complete(&mut launch, &spec, &mut limits) {
                         self.parts.stage.refuse((task, epoch), reason);

@@ -11,6 +11,7 @@ pub mod identity;
 pub mod latency;
 pub mod notes;
 pub mod programs;
+pub mod shipping;
 pub mod signals;
 pub mod timeouts;
 pub mod traces;

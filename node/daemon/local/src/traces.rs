@@ -88,7 +88,7 @@ fn request(node: &str, spans: Vec<Value>) -> String {
     .to_string()
 }
 
-fn text(key: &str, value: &str) -> Value {
+pub(crate) fn text(key: &str, value: &str) -> Value {
     json!({ "key": key, "value": { "stringValue": value } })
 }
 

@@ -199,7 +199,10 @@ fn print_usage_error(error: &clap::Error) {
 
 fn dispatch(command: Command) -> Result<ExitCode, CliError> {
     match command {
-        Command::Up(args) => crate::up::up(args.into_args()?),
+        Command::Up(mut args) => {
+            let ship_logs = args.ship_logs.take();
+            crate::up::up(args.into_args()?, ship_logs)
+        }
         Command::Service(args) => crate::service::service(&args),
         Command::Config { command: None } => config_file::print(),
         Command::Config {

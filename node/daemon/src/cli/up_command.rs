@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use clap::Args;
 use starling_cli::CliError;
+use starling_local::shipping::Receiver;
 use starling_placement::subnet;
 use starling_spec::addresses::MAX_ADDRESSES;
 use starling_spec::labels::INGRESS_ADDRESS;
@@ -24,6 +25,10 @@ pub(super) struct UpCommand {
     /// Free address of the LAN, which one of the ingress nodes with this setting holds at a time; repeatable
     #[arg(long, value_name = "IP", value_delimiter = ',', value_parser = subnet::floating)]
     ingress_address: Vec<IpAddr>,
+    /// Send the output of this node's tasks to a syslog server (tcp://HOST:PORT or udp://HOST:PORT), or to an
+    /// OpenTelemetry collector (OTLP/HTTP with JSON), such as http://localhost:4318
+    #[arg(long, value_name = "URL")]
+    pub(super) ship_logs: Option<Receiver>,
 }
 
 impl UpCommand {
@@ -32,6 +37,7 @@ impl UpCommand {
         let Self {
             mut args,
             ingress_address,
+            ..
         } = self;
         let Some(label) = subnet::list(&ingress_address) else {
             return Ok(args);

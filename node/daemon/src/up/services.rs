@@ -27,6 +27,7 @@ use starling_ingress::IngressListeners;
 use starling_local::handle::{EventLog, Handle};
 use starling_local::history::History;
 use starling_local::identity::DataDir;
+use starling_local::shipping::{self, Receiver, Shipper};
 use starling_local::timeouts::Timeouts;
 use starling_local::traces::Tracer;
 use starling_net::IncomingCall;
@@ -61,6 +62,7 @@ const SCRAPED: usize = 64;
 /// Runs a daemon until it shuts down.
 pub(super) async fn run(
     args: &UpArgs,
+    ship_logs: Option<Receiver>,
     data: &DataDir,
     mut admission: Admission,
     mut machine: Machine,
@@ -150,7 +152,18 @@ pub(super) async fn run(
         contents: contents.clone(),
         data: VolumeData::new(rules.volumes(), executor.clone()),
     };
+    let shipper = ship_logs.map(|receiver| {
+        let shipper = Shipper::new(shipping::Settings {
+            receiver,
+            node: me.label().to_owned(),
+            logs: executor.logs().dir().to_owned(),
+            offsets: data.path().join("shipped.json"),
+        });
+        shipper.adopt(&engine);
+        shipper
+    });
     let local = NodeService {
+        shipper: shipper.clone(),
         keys: Keys::default(),
         backups: BackupService::open(
             data.path(),
@@ -210,6 +223,7 @@ pub(super) async fn run(
     let driver = Driver::new(Parts {
         trust: handle.publish_trust(&engine),
         notes: handle.shared_notes(),
+        shipper,
         clock,
         engine,
         first,
@@ -356,6 +370,7 @@ async fn restore(
 struct Services {
     stop: CancellationToken,
     http: JoinHandle<()>,
+    shipping: Option<JoinHandle<()>>,
     others: Vec<JoinHandle<()>>,
 }
 
@@ -394,13 +409,25 @@ impl Services {
         let doors = doors.map(|doors| tokio::spawn(doors.serve(cluster.local.for_ingress())));
         let others = looking.into_iter().chain(others).chain(doors).collect();
         let http = tokio::spawn(cluster.serve_api(listeners, users, stop.clone()));
-        Self { stop, http, others }
+        let shipping = local
+            .shipper
+            .map(|it| tokio::spawn(it.run(local.handle, stop.clone().cancelled_owned())));
+        Self {
+            stop,
+            http,
+            shipping,
+            others,
+        }
     }
 
     /// Gives requests in progress a short time to finish.
     async fn stop(self) {
         self.stop.cancel();
         let _ = tokio::time::timeout(Duration::from_secs(2), self.http).await;
+        if let Some(shipping) = self.shipping {
+            // It ends by itself unless the disk stalls.
+            let _ = tokio::time::timeout(Duration::from_secs(5), shipping).await;
+        }
         for service in self.others {
             service.abort();
         }

@@ -69,6 +69,7 @@ mod schedules;
 mod secrets;
 mod services;
 mod sharing;
+mod shipping;
 mod slowdown_limits;
 mod status;
 mod target_views;
