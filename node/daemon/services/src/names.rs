@@ -1,4 +1,4 @@
-//! What a name means to a container, given the tasks that are known.
+//! Resolution of service names for a container, from the known tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! What a container and other tools learn about a task: Compose's labels and name, and the values of placeholders.
+//! The identity of a task's containers: Compose's labels and name, and the values of placeholders.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! What the containers of manifests and Compose files observe: probes, hooks, mounts, names and networks.
+//! Probes, hooks, mounts, names and networks, as the containers of manifests and Compose files observe them.
 
 use std::collections::BTreeSet;
 
