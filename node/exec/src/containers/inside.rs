@@ -19,7 +19,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
-use super::client::request_failed;
+use super::client::{is_missing, request_failed};
 use super::exits::is_process_of;
 use super::{Containers, lock};
 use crate::{CommandError, InsideError};
@@ -35,6 +35,42 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of UDP ports in the ephemeral range that count as served without being exposed.
 const MAX_UNDECLARED_PORTS: usize = 4;
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Interval at which a silent command's container is checked.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Awaits the runtime's next response about a command, or returns `None` when its container has stopped. Docker never
+/// ends the response for a command that starts while the container exits.
+async fn unless_stopped<T>(
+    docker: &Docker,
+    container: &str,
+    response: impl Future<Output = T>,
+) -> Option<T> {
+    let stopped = async {
+        loop {
+            sleep(EXIT_POLL_INTERVAL).await;
+            match docker.inspect_container(container, None).await {
+                Ok(found)
+                    if found
+                        .state
+                        .as_ref()
+                        .is_some_and(|it| it.running == Some(false)) =>
+                {
+                    break;
+                }
+                Err(error) if is_missing(&error) => break,
+                _ => {}
+            }
+        }
+        // The last output may still be on its way.
+        sleep(EXIT_POLL_INTERVAL).await;
+    };
+    tokio::select! {
+        biased;
+        response = response => Some(response),
+        () = stopped => None,
+    }
+}
 
 /// An interactive command. A container runtime lets it run when its client disconnects, and has no request to end it.
 struct Session {
@@ -133,7 +169,11 @@ impl Containers {
             }
             Ok::<_, Error>(client.docker.inspect_exec(&id).await?.exit_code)
         };
-        match run.await.map_err(request_failed)? {
+        let code = unless_stopped(&client.docker, name, run).await;
+        match code
+            .ok_or(CommandError::NotRunning)?
+            .map_err(request_failed)?
+        {
             Some(0) => Ok(()),
             Some(code) => Err(CommandError::ExitCode(code)),
             None => Err(CommandError::UnknownExit),
@@ -181,9 +221,9 @@ impl Containers {
             tty: terminal.is_some(),
             ..StartExecOptions::default()
         };
-        let started = docker
-            .start_exec(&id, Some(options))
+        let started = unless_stopped(docker, &name, docker.start_exec(&id, Some(options)))
             .await
+            .ok_or(CommandError::NotRunning)?
             .map_err(request_failed)?;
         let StartExecResults::Attached { mut output, input } = started else {
             return Err(CommandError::NotAttached);
@@ -219,7 +259,7 @@ impl Containers {
             }
         };
         let listen = async {
-            while let Some(piece) = output.next().await {
+            while let Some(piece) = unless_stopped(docker, &name, output.next()).await.flatten() {
                 let piece = match piece? {
                     LogOutput::StdErr { message } => CommandOutput::Err(message.into()),
                     other => CommandOutput::Out(other.into_bytes().into()),
