@@ -4,6 +4,8 @@
 //! CPU is in cores and time in seconds, except where another unit is stated.
 
 mod backlog;
+#[doc(hidden)]
+pub mod canary;
 mod deadline;
 mod layout;
 mod right_size;

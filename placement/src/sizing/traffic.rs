@@ -119,6 +119,13 @@ impl Latencies {
         self.0.values().copied().map(u64::from).sum()
     }
 
+    /// Number of requests that took longer than `limit`, to 5%.
+    pub(super) fn slower_than(&self, limit: Duration) -> u64 {
+        let bucket = (BUCKETS_PER_DOUBLING * libm::log2(1e6 * limit.as_secs_f64())) as u8;
+        let slower = self.0.iter().filter(|it| *it.0 > bucket);
+        slower.map(|it| u64::from(*it.1)).sum()
+    }
+
     /// The latency within which `share` of the requests were answered, to 5%. `None` without requests.
     #[allow(clippy::cast_precision_loss)]
     pub fn quantile(&self, share: f64) -> Option<Duration> {
