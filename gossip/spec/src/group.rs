@@ -12,6 +12,7 @@ use crate::health::HealthCheck;
 use crate::job::JobSpec;
 use crate::readiness::Readiness;
 use crate::runtime_options::RuntimeOptions;
+use crate::update_options::UpdateOptions;
 use crate::version::Version;
 
 /// Maximum number of init steps and sidecars of a job.
@@ -37,6 +38,12 @@ pub struct Group {
     /// See [`JobSpec::volumes_without_backup`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) without_backup: Vec<String>,
+    /// See [`JobSpec::update_options`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) update_options: Option<Box<UpdateOptions>>,
+    /// See [`JobSpec::skip_stages`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) skips_stages: bool,
 }
 
 /// An init step or a sidecar. Its files are in [`JobSpec::files`].
@@ -95,9 +102,7 @@ impl Group {
         Self {
             steps,
             reserved,
-            version: None,
-            writes_in_minority: false,
-            without_backup: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -106,6 +111,7 @@ impl Group {
             && self.version.is_none()
             && !self.writes_in_minority
             && self.without_backup.is_empty()
+            && self.update_options.is_none()
     }
 
     /// Whether the job has no steps.

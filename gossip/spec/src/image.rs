@@ -40,7 +40,7 @@ pub struct ImageId {
     /// `NAME@sha256:DIGEST` in a registry; empty if no registry is known to have the image.
     #[serde(rename = "r", skip_serializing_if = "String::is_empty")]
     pub repo_digest: String,
-    /// ID of the node on which the name was resolved.
+    /// ID of the node on which the name was resolved; empty if it was resolved at the registry.
     #[serde(rename = "n")]
     pub node: String,
     /// The latest time at which any node had built or tagged an image of this name, in milliseconds since 1970.
@@ -52,6 +52,21 @@ impl ImageId {
     /// Whether both are the same image.
     pub fn is_same(&self, other: &Self) -> bool {
         self.id == other.id || self.fingerprint == other.fingerprint
+    }
+}
+
+/// The host of an image's registry, with its port. `None` for Docker Hub.
+pub fn registry_host(image: &str) -> Option<&str> {
+    let (first, _) = image.split_once('/')?;
+    let is_host = first.contains(['.', ':']) || first == "localhost";
+    (is_host && !["docker.io", "index.docker.io"].contains(&first)).then_some(first)
+}
+
+#[doc(hidden)]
+impl crate::Container {
+    /// Whether its registry can have a newer image that a version of the job could record.
+    pub fn follows_tag(&self) -> bool {
+        self.pull == crate::Pull::Missing && !self.image.contains('@')
     }
 }
 

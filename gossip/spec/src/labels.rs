@@ -26,3 +26,44 @@ pub const INGRESS_GRANT: &str = "ingress";
 /// The label with the socket addresses at which a node's ingress listens, separated by commas.
 #[doc(hidden)]
 pub const INGRESS_LISTENERS: &str = "ingress-listeners";
+
+/// Maximum length of a label's key and of its value, in bytes.
+const MAX_LABEL: usize = 63;
+
+/// Checks a label that a user gives a node. The error is a message for users.
+#[doc(hidden)]
+pub fn check(key: &str, value: &str) -> Result<(), String> {
+    let remedy = "use KEY=VALUE, for example zone=attic";
+    if key.is_empty() || value.is_empty() {
+        return Err(format!("the key or the value is missing; {remedy}"));
+    }
+    if key.len() > MAX_LABEL || value.len() > MAX_LABEL {
+        return Err(format!(
+            "the key or the value is too long (maximum {MAX_LABEL} bytes each)"
+        ));
+    }
+    let own = [
+        "arch",
+        "os",
+        "name",
+        "containers",
+        "vm",
+        "files",
+        "engine-options",
+        "process-volumes",
+        "volume-copies",
+        "processes",
+        "services",
+        NOTIFY,
+        CONTAINER_NAMES,
+    ];
+    if own.contains(&key) {
+        return Err(format!("the label `{key}` is reserved; choose another key"));
+    }
+    if key.contains(|c: char| c.is_whitespace() || c == '!') || value.contains([',', ')', '(']) {
+        return Err(format!(
+            "a key must not contain spaces or `!`, and a value must not contain commas or parentheses; {remedy}"
+        ));
+    }
+    Ok(())
+}

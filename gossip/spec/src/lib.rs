@@ -11,6 +11,8 @@ mod error;
 pub mod group;
 pub mod health;
 mod image;
+#[doc(hidden)]
+pub use image::registry_host;
 pub mod items;
 pub mod job;
 pub mod labels;
@@ -34,6 +36,8 @@ pub mod sizing;
 #[doc(hidden)]
 pub mod target_source;
 pub mod update;
+#[doc(hidden)]
+pub mod update_options;
 mod validate;
 #[doc(hidden)]
 pub mod version;

@@ -20,6 +20,18 @@ pub const MAX_VALUE: usize = 128 << 10;
 pub const CONTAINER_SECRETS_DIR: &str = "/run/secrets";
 /// The prefix of the name of a secret that holds a TLS key and its certificates. Only ingress nodes can use it.
 pub const TLS_PREFIX: &str = "tls:";
+/// The start of the name of a secret with the credentials of a registry. Only container runtimes get it.
+#[doc(hidden)]
+pub const REGISTRY_PREFIX: &str = "registry:";
+
+/// The name of the secret with the credentials for an image.
+#[doc(hidden)]
+pub fn registry_secret(image: &str) -> String {
+    format!(
+        "{REGISTRY_PREFIX}{}",
+        crate::registry_host(image).unwrap_or("docker.io")
+    )
+}
 
 /// Whether `text` can name a secret that jobs use: letters, digits, `_`, `.` and `-`, starting with a letter or digit.
 pub fn is_name(text: &str) -> bool {

@@ -29,6 +29,7 @@ impl JobSpec {
         self.check_after()?;
         crate::pipeline::check(self)?;
         self.check_sharing()?;
+        self.check_update_options()?;
         self.check_sizing()?;
         crate::batch::check(self)?;
         crate::items::check(self)?;

@@ -76,6 +76,7 @@ impl JobSpec {
             ..self.clone()
         };
         (spec.group.version, spec.sharing.preemptible) = (None, true);
+        spec.group.skips_stages = false;
         spec
     }
 
@@ -123,6 +124,7 @@ impl JobSpec {
         let (mut spec, implied) = (self.definition(), self.implied_constraints());
         spec.constraints.retain(|it| !implied.contains(it));
         (spec.after, spec.update) = (Vec::new(), None);
+        spec.group.update_options = None;
         spec.pipeline.jobs.clear();
         for container in spec.containers_mut() {
             (container.resolved, container.processors) = (ResolvedImage::default(), Vec::new());

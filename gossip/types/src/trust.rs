@@ -165,6 +165,25 @@ impl Credential {
     }
 }
 
+/// The packages of one version of Starling.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upgrade {
+    pub version: String,
+    pub packages: Vec<Package>,
+}
+
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Package {
+    /// The CPU architecture, as Rust names it.
+    pub arch: String,
+    /// Whether it is a Debian package, and not an archive.
+    pub is_deb: bool,
+    /// Its name in the content store, which is a hash.
+    pub content: crate::ids::Digest,
+}
+
 /// The change that an entry makes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -247,6 +266,17 @@ pub enum Action {
         project: String,
         /// The user and group ID of its processes, from [`PROJECT_USERS`].
         user: u32,
+    },
+    /// Makes the nodes install a version of Starling. It replaces an earlier upgrade.
+    #[doc(hidden)]
+    Upgrade(Upgrade),
+    /// Ends an upgrade.
+    #[doc(hidden)]
+    HaltUpgrade {
+        /// The entry of the upgrade.
+        upgrade: EntryHash,
+        /// The cause, for users.
+        reason: String,
     },
     /// An action of a later version. The entry is stored and forwarded, and has no effect.
     Unknown,

@@ -149,6 +149,34 @@ pub struct Revision {
     pub restores: Option<u32>,
     /// The definition and count of each service that should run.
     pub services: Vec<(StaticHash, Option<u32>)>,
+    /// The commit of a followed repository that it has applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+}
+
+/// A git branch that a project is kept equal to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Repository {
+    pub url: String,
+    /// Empty for the default branch.
+    pub branch: String,
+    /// The file or directory to apply.
+    pub path: String,
+    /// The name of a secret of the project, or empty.
+    pub secret: String,
+    pub every_ms: u64,
+    /// The user whose permissions apply.
+    pub user: String,
+    /// Whether that user had the permissions of an admin node, and no credential.
+    pub is_local: bool,
+}
+
+/// The last `follow` command for a project. A later `down` ends it. Since protocol 16.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Follow {
+    pub project: String,
+    pub stamp: Stamp,
+    pub repository: Option<Repository>,
 }
 
 /// The last commands for a service without a declaration. Each applies to the versions that were submitted before it.
@@ -180,6 +208,7 @@ pub enum Entry {
     /// Stored while another row refers to it.
     Definition(StaticHash, Arc<JobSpec>),
     Orders(Orders),
+    Follow(Arc<Follow>),
 }
 
 /// A job of which no admin seems to take care.

@@ -27,7 +27,7 @@ pub use starling_spec::{
     volume_copies, volumes,
 };
 #[doc(hidden)]
-pub use starling_spec::{options, sharing::SetMember};
+pub use starling_spec::{options, registry_host, sharing::SetMember, update_options};
 pub use starling_types::{
     Aged, CodecError, ContainerRuntime, Digest, Ed25519, Freshness, IdError, JobId, Load,
     MAX_FRAME, NodeId, NodeStatic, Observation, ObservationError, OpenObservation, OpenRecord,
@@ -60,7 +60,7 @@ pub use starling_types::record::ContainerEngine;
 /// | 13 | capacity for sleeping services |
 /// | 14 | suspensions, names and isolated projects in the membership log |
 /// | 15 | floating addresses, certificates with DNS challenges, backups |
-pub const PROTOCOL: u32 = 15;
+pub const PROTOCOL: u32 = 16;
 
 /// The former name of [`replicas`].
 #[deprecated = "renamed to `replicas`"]

@@ -10,6 +10,8 @@ use starling_spec::job::Epoch;
 pub use starling_spec::sizing::*;
 #[doc(hidden)]
 pub use starling_spec::target_source::{TargetSource, selects};
+#[doc(hidden)]
+pub use starling_spec::update_options::Staging;
 use starling_types::ids::{JobId, NodeId, TaskId};
 use starling_types::time::Time;
 
@@ -158,6 +160,9 @@ pub struct SizingReplica {
     /// `TaskReplica` cannot gain a field.
     #[serde(rename = "m", skip_serializing_if = "Vec::is_empty")]
     pub moves: Vec<(u32, u32)>,
+    /// The progress of a staged update, because `UpdateProgress` cannot gain a field. Since protocol 16.
+    #[serde(rename = "g", skip_serializing_if = "Staging::is_none")]
+    pub staging: Staging,
 }
 
 /// A message about sizing.
@@ -208,6 +213,9 @@ pub enum SizingMessage {
     /// Notifies that host that the service is awake and has no task. Since protocol 13.
     #[serde(rename = "n")]
     Waking(ClassId),
+    /// Asks a host for the [`Self::Usage`] of a job's tasks, also without sizing settings. Since protocol 16.
+    #[serde(rename = "m")]
+    Measure(JobId),
 }
 
 impl From<SizingMessage> for JobMessage {

@@ -5,6 +5,7 @@ mod batch;
 mod certificates;
 mod classes;
 mod deploy;
+mod fleet;
 mod lifecycle;
 mod members;
 mod performance;

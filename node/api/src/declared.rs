@@ -23,6 +23,9 @@ pub struct Declaration {
     /// The project's `revised_ms`, if `source` builds on that revision. Another revision since then is an error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub merges: Option<u64>,
+    /// The commit of the repository that the project follows. Only the daemon sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
 }
 
 /// A file of a revision.
@@ -139,6 +142,9 @@ pub struct RevisionView {
     pub restores: Option<u32>,
     /// The services and schedules that it added, changed or stopped. All of them for the oldest revision.
     pub changed: Vec<String>,
+    /// The commit of a followed repository that it has applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
 }
 
 /// Selects a revision of a project.

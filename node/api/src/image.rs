@@ -16,7 +16,7 @@ pub struct ImageIdView {
     /// `NAME@sha256:DIGEST` in a registry; omitted if no registry is known to have the image.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub repo_digest: String,
-    /// ID of the node on which the name was resolved.
+    /// ID of the node on which the name was resolved; empty if it was resolved at the registry.
     pub node: String,
     /// The latest time at which any node had built or tagged an image of this name, in milliseconds since 1970.
     pub tagged_at_ms: u64,

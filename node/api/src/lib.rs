@@ -23,6 +23,7 @@ mod error;
 mod event;
 mod exec;
 mod fault;
+pub mod fleet;
 mod health;
 mod image;
 mod job;
@@ -50,6 +51,8 @@ pub mod text;
 pub mod tls;
 mod traefik;
 mod update;
+#[doc(hidden)]
+pub mod update_keys;
 mod users;
 mod volume;
 mod volume_archive;

@@ -45,6 +45,9 @@ pub struct ApplyArgs {
     /// Do not wait for rolling updates or watch new services; updates continue in the background
     #[arg(long)]
     detach: bool,
+    /// Pull the images from their registries first, and update the jobs whose images have changed
+    #[arg(long)]
+    pull: bool,
     #[command(flatten)]
     submitting: Submitting,
     #[command(flatten)]
@@ -52,7 +55,7 @@ pub struct ApplyArgs {
 }
 
 /// Flags that select the file and how it is read.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub(crate) struct FileArgs {
     /// File or directory to read; `-` reads standard input; may be repeated [default: COMPOSE_FILE, or the Compose file
     /// with its override file, starling.toml, job.toml or jobs.toml in the current directory]
@@ -79,6 +82,16 @@ pub(crate) struct FileArgs {
 }
 
 impl FileArgs {
+    /// One file or directory that defines a whole project.
+    pub(crate) fn of_project(path: PathBuf, project: String) -> Self {
+        Self {
+            file: vec![path],
+            project: Some(project),
+            prune: true,
+            ..Self::default()
+        }
+    }
+
     /// Reads the file and prints its warnings. Without a cluster, it must be complete in itself.
     pub(crate) async fn read(&self, client: Option<&Client>) -> Result<Source, CliError> {
         let asked = Asked {
@@ -155,6 +168,9 @@ pub(crate) async fn apply(args: ApplyArgs) -> Result<ExitCode, CliError> {
     images::build(&client, &mut file.wanted.jobs).await?;
     bind_mounts::check(&client, &file.wanted.jobs).await?;
     file.fit_and_store(deployer).await?;
+    if args.pull {
+        crate::outdated::pull(&client, &mut file.wanted.jobs).await?;
+    }
     if let [one] = &file.wanted.jobs[..]
         && one.job.project.is_none()
     {

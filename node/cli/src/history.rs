@@ -62,6 +62,11 @@ fn table(revisions: &[RevisionView], style: Style) -> String {
         };
         let mut result = state.to_owned();
         result.extend(it.restores.map(|it| format!(" (rollback to {it})")));
+        result.extend(
+            it.commit
+                .as_ref()
+                .map(|it| format!(" (commit {})", starling_api::fleet::short_commit(it))),
+        );
         result.extend(it.reason.as_ref().map(|it| format!(": {it}")));
         let changed = match it.changed.len() {
             0 => "-".to_owned(),

@@ -28,6 +28,7 @@ pub mod error;
 mod events;
 mod exec;
 mod files;
+pub mod follow;
 mod forward;
 mod history;
 mod images;
@@ -36,10 +37,12 @@ mod interference;
 mod leave;
 mod logs;
 mod members;
+mod new_node;
 mod node_conditions;
 mod node_page;
 pub mod nodes;
 mod open;
+mod outdated;
 pub mod output;
 mod partitions;
 mod performance;
@@ -68,6 +71,7 @@ pub mod tokens;
 mod top;
 mod units;
 mod updates;
+mod upgrade;
 mod users;
 pub mod values;
 mod volume;
@@ -106,6 +110,9 @@ pub enum Command {
     Trigger(runs::TriggerArgs),
     Scale(updates::ScaleArgs),
     Rollback(updates::RollbackArgs),
+    Promote(updates::PromoteArgs),
+    Outdated(outdated::OutdatedArgs),
+    Follow(follow::FollowArgs),
     History(history::HistoryArgs),
     Source(history::SourceArgs),
     Rebalance(rebalance::RebalanceArgs),
@@ -113,6 +120,7 @@ pub enum Command {
     Top(top::TopArgs),
     Open(open::OpenArgs),
     Nodes(nodes::NodesArgs),
+    Upgrade(upgrade::UpgradeArgs),
     Partitions(partitions::PartitionsArgs),
     Drain(nodes::DrainArgs),
     Undrain(nodes::UndrainArgs),
@@ -165,6 +173,10 @@ impl Command {
                 Self::Trigger(args) => runs::trigger(args).await,
                 Self::Scale(args) => updates::scale(args).await,
                 Self::Rollback(args) => updates::roll_back(args).await,
+                Self::Promote(args) => updates::promote(args).await,
+                Self::Outdated(args) => outdated::outdated(args).await,
+                Self::Follow(args) => follow::follow(args).await,
+                Self::Upgrade(args) => upgrade::upgrade(args).await,
                 Self::History(args) => history::history(args).await,
                 Self::Source(args) => history::source(args).await,
                 Self::Rebalance(args) => rebalance::rebalance(args).await,

@@ -33,7 +33,62 @@ pub struct NodesArgs {
 
 #[derive(Debug, Subcommand)]
 enum NodesCommand {
+    Add(crate::new_node::AddArgs),
+    Label(LabelArgs),
     Rm(RemoveArgs),
+}
+
+/// Set or remove the labels of a node, or list them
+///
+/// The node stores the changes, which override its configuration. Running tasks stay where they are. A worker gets no
+/// permission this way; see `starling trust grant`.
+#[derive(Args, Debug)]
+struct LabelArgs {
+    /// Node name or ID prefix
+    node: String,
+    /// KEY=VALUE sets a label, and KEY- removes one
+    #[arg(value_name = "LABEL", value_parser = label_change)]
+    labels: Vec<(String, Option<String>)>,
+    /// Return to the labels of the node's configuration first
+    #[arg(long)]
+    reset: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+fn label_change(text: &str) -> Result<(String, Option<String>), String> {
+    match text.strip_suffix('-').filter(|it| !it.contains('=')) {
+        Some(key) => Ok((key.to_owned(), None)),
+        None => values::label(text).map(|(key, value)| (key, Some(value))),
+    }
+}
+
+async fn label(args: LabelArgs) -> Result<ExitCode, CliError> {
+    let mut change = starling_api::fleet::LabelChange::default();
+    (change.labels, change.reset) = (args.labels.into_iter().collect(), args.reset);
+    let node = args
+        .connect
+        .client()?
+        .label_node(&args.node, &change)
+        .await?;
+    let labels = Vec::from_iter(
+        node.labels
+            .iter()
+            .map(|(key, value)| format!("{key}={value}")),
+    );
+    let labels = if labels.is_empty() {
+        "no labels".to_owned()
+    } else {
+        labels.join(" ")
+    };
+    match args.json {
+        true => output::json(&node)?,
+        false => output::line(&output::plain(&format!("{}: {labels}", node.node.label())))?,
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Remove a node that is dead or has left
@@ -105,8 +160,11 @@ async fn remove(args: RemoveArgs) -> Result<ExitCode, CliError> {
 }
 
 pub(crate) async fn nodes(args: NodesArgs) -> Result<ExitCode, CliError> {
-    if let Some(NodesCommand::Rm(args)) = args.command {
-        return remove(args).await;
+    match args.command {
+        Some(NodesCommand::Add(args)) => return crate::new_node::add(args).await,
+        Some(NodesCommand::Label(args)) => return label(args).await,
+        Some(NodesCommand::Rm(args)) => return remove(args).await,
+        None => {}
     }
     let client = args.connect.client()?;
     let nodes = client.nodes().await?;
@@ -222,10 +280,12 @@ fn nodes_header(nodes: &[NodeView], links: &[LinkView], members: &[MemberView]) 
     let is_indirect =
         |link: &LinkView| matches!(link.route, LinkRoute::Relayed | LinkRoute::Punched);
     let shows_routes = links.iter().any(is_indirect);
+    let has_versions = nodes.iter().any(|it| it.version != nodes[0].version);
     let mut columns = vec![
         "NODE",
         "?ID",
         "STATE",
+        if has_versions { "VERSION" } else { "?VERSION" },
         "?SYSTEM",
         "?CONTAINERS",
         "?VMS",
@@ -270,6 +330,7 @@ pub(crate) fn nodes_table(
                 format!("{}{here}", node.reference().label()),
                 node.id.get(..8).unwrap_or(&node.id).to_owned(),
                 state,
+                node.version.clone(),
                 format!("{} {}", node.os, node.arch),
                 containers(node),
                 vms(node),

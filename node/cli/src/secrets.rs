@@ -152,6 +152,9 @@ async fn set(SetArgs { target, file }: SetArgs) -> Result<(), CliError> {
     let stored = client.set_secret(&request).await?;
     if value.iter().position(|byte| *byte == b'\n') == Some(value.len() - 1)
         && !request.name.starts_with(TLS_PREFIX)
+        && !request
+            .name
+            .starts_with(starling_spec::secrets::REGISTRY_PREFIX)
     {
         output::note(
             "note: the value ends with a newline, which tasks get too; `printf %s` adds none",

@@ -84,7 +84,23 @@ pub struct RollbackArgs {
     connect: Connect,
 }
 
-/// Flags shared by `restart` and `rollback`.
+/// Continue an update that waits after its canaries or a wave
+///
+/// The keys `canary` and `waves` in a job's `update` divide it into stages. `starling rollback` cancels the update instead.
+#[derive(Args, Debug)]
+pub struct PromoteArgs {
+    /// Job name or ID
+    job: String,
+    /// Continue through all remaining stages, even if the current one has not ended
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    flags: UpdateFlags,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// Flags shared by `restart`, `rollback` and `promote`.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct UpdateFlags {
     /// Return immediately; the update continues in the background
@@ -234,6 +250,17 @@ pub(crate) async fn roll_back(args: RollbackArgs) -> Result<ExitCode, CliError> 
             changed.job
         ))?;
         return Ok(ExitCode::SUCCESS);
+    }
+    report(&client, &changed, args.flags).await
+}
+
+pub(crate) async fn promote(args: PromoteArgs) -> Result<ExitCode, CliError> {
+    let client = args.connect.client()?;
+    let changed = client
+        .promote(&whole_job(&client, &args.job).await?, args.all)
+        .await?;
+    if !args.flags.detach {
+        crate::apply::deployer(&client).follow(&changed.job).await?;
     }
     report(&client, &changed, args.flags).await
 }

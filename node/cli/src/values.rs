@@ -139,39 +139,10 @@ pub fn program(text: &str) -> Result<std::path::PathBuf, String> {
 
 /// `KEY=VALUE`, neither of them empty, for a node's label.
 pub fn label(text: &str) -> Result<(String, String), String> {
-    let remedy = "use KEY=VALUE, for example zone=attic";
-    let (key, value) = text.split_once('=').ok_or(remedy)?;
-    if key.is_empty() || value.is_empty() {
-        return Err(format!("the key or the value is missing; {remedy}"));
-    }
-    if key.len() > MAX_LABEL || value.len() > MAX_LABEL {
-        return Err(format!(
-            "the key or the value is too long (maximum {MAX_LABEL} bytes each)"
-        ));
-    }
-    let own = [
-        "arch",
-        "os",
-        "name",
-        "containers",
-        "vm",
-        "files",
-        "engine-options",
-        "process-volumes",
-        "volume-copies",
-        "processes",
-        "services",
-        starling_spec::labels::NOTIFY,
-        starling_spec::labels::CONTAINER_NAMES,
-    ];
-    if own.contains(&key) {
-        return Err(format!("the label `{key}` is reserved; choose another key"));
-    }
-    if key.contains(|c: char| c.is_whitespace() || c == '!') || value.contains([',', ')', '(']) {
-        return Err(format!(
-            "a key must not contain spaces or `!`, and a value must not contain commas or parentheses; {remedy}"
-        ));
-    }
+    let (key, value) = text
+        .split_once('=')
+        .ok_or("use KEY=VALUE, for example zone=attic")?;
+    starling_spec::labels::check(key, value)?;
     Ok((key.to_owned(), value.to_owned()))
 }
 

@@ -12,6 +12,7 @@ mod runner_program;
 mod service;
 mod task_commands;
 mod up;
+mod upgrade;
 
 pub use cli::main;
 pub use starling_fleet::{disks, fleet, network};

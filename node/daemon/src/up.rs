@@ -17,15 +17,15 @@ use std::time::Duration;
 
 use starling_api::text::report;
 use starling_cli::CliError;
+use starling_driver::reload;
 use starling_local::identity::DataDir;
-use starling_local::shipping::Receiver;
 
-use crate::cli::{LogFormat, UpArgs};
+use crate::cli::{ExtraArgs, LogFormat, UpArgs};
 use admission::Entry;
 use machine::Machine;
 
 /// Runs the daemon until it shuts down.
-pub(crate) fn up(args: UpArgs, ship_logs: Option<Receiver>) -> Result<ExitCode, CliError> {
+pub(crate) fn up(args: UpArgs, extra: ExtraArgs) -> Result<ExitCode, CliError> {
     start_log(args.log_format);
     starling_exec::raise_open_files();
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -33,13 +33,12 @@ pub(crate) fn up(args: UpArgs, ship_logs: Option<Receiver>) -> Result<ExitCode, 
         .enable_all()
         .build()
         .map_err(|error| CliError::Other(format!("cannot start the runtime: {error}")))?;
-    // Read the path now, since an upgrade replaces the file.
-    let exe = std::env::current_exe();
+    reload::installed_program()?;
     let dir = args
         .data_dir
         .clone()
         .map_or_else(starling_cli::default_data_dir, Ok)?;
-    let result = runtime.block_on(run(args, ship_logs, &dir));
+    let result = runtime.block_on(run(args, extra, &dir));
     // A blocked thread, for example on a slow disk, must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_secs(1));
     let fallback = match result {
@@ -47,7 +46,7 @@ pub(crate) fn up(args: UpArgs, ship_logs: Option<Receiver>) -> Result<ExitCode, 
         Ok(Shutdown::Reload) => fallback::save(&dir),
         Err(error) => Some(fallback::after_failure(error)?),
     };
-    Err(starling_driver::reload::begin_anew(&exe?, fallback).into())
+    Err(reload::begin_anew(reload::next_program()?, fallback).into())
 }
 
 pub(crate) enum Shutdown {
@@ -96,11 +95,7 @@ fn join_token(args: &UpArgs, data: &DataDir) -> Result<(Option<String>, bool), C
     Ok((Some(text), false))
 }
 
-async fn run(
-    mut args: UpArgs,
-    ship_logs: Option<Receiver>,
-    dir: &Path,
-) -> Result<Shutdown, CliError> {
+async fn run(mut args: UpArgs, extra: ExtraArgs, dir: &Path) -> Result<Shutdown, CliError> {
     // Before the runner and the proxy start.
     if args
         .labels
@@ -111,6 +106,9 @@ async fn run(
             .map_err(|error| CliError::Other(format!("ingress_address: {error}")))?;
     }
     let data = DataDir::open(dir).map_err(failed)?;
+    let labels = starling_backend::Labels::open(data.path(), &mut args.labels)?;
+    args.labels
+        .extend(crate::upgrade::stored_label(data.path()));
     let (token, was_left) = join_token(&args, &data)?;
     args.join = token;
     let (store, mut saved) = admission::open_store(&data, &args)?;
@@ -125,7 +123,16 @@ async fn run(
     let (created, has_jobs) = (admission.created, admission.has_jobs);
     let joined = async {
         let machine = Machine::open(&args, &data, &admission).await?;
-        services::run(&args, ship_logs, &data, admission, machine, store, saved).await
+        services::run(
+            &args,
+            (extra, labels),
+            &data,
+            admission,
+            machine,
+            store,
+            saved,
+        )
+        .await
     };
     let joined = joined.await;
     if joined.is_err() && unfinished {

@@ -167,6 +167,7 @@ impl Rollout<'_> {
                     .map(|it| it.name().to_owned())
                     .collect();
                 declaration.prune = plan.prunes;
+                declaration.commit.clone_from(&self.file.commit);
                 declaration.merges = self.file.bases.get(project).copied();
             } else if own.is_empty() {
                 continue;

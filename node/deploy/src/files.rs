@@ -100,6 +100,9 @@ async fn packed(
         }
         (_, _, Some(path)) => {
             let path = directory(beside, &path)?.join(path);
+            starling_jobfile::text_file::check_path(&path).map_err(|error| {
+                DeployError::Usage(format!("files: {}: {error}", path.display()))
+            })?;
             let name = || path.file_name().and_then(|name| name.to_str());
             entry.dest = match entry.dest.take() {
                 // A trailing slash names the destination directory.

@@ -132,6 +132,7 @@ fn read_value(entry: FileEntry) -> Result<Vec<u8>, String> {
     let Some(path) = entry.path else {
         return inline_bytes(entry.text, entry.base64);
     };
+    starling_jobfile::text_file::check_path(Path::new(&path)).map_err(|error| error.to_string())?;
     if !Path::new(&path).is_file() {
         return Err("it is not a regular file".to_owned());
     }

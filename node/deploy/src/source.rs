@@ -60,6 +60,8 @@ pub struct Source {
     merges: bool,
     /// The revision of each project with which they are merged; see [`starling_api::Declaration::merges`].
     pub(crate) bases: BTreeMap<String, u64>,
+    /// The commit of a followed repository that the files are from.
+    pub commit: Option<String>,
     /// The job files, each with the positions of its jobs in `wanted`.
     job_files: Vec<(Input, Range<usize>)>,
 }
@@ -97,6 +99,7 @@ impl Source {
             pasted: asked.pasted,
             has_manifests: kube::has_manifest(yaml.iter().map(|it| &*it.text)),
             merges: asked.cluster.is_some_and(|it| it.manifests.is_some()),
+            commit: None,
             bases: asked
                 .cluster
                 .map(|it| it.revised_ms.clone())

@@ -9,6 +9,7 @@ use starling_api::{
     ClientError, JobCondition, JobDetail, JobRequest, JobState, JobSummary, LogQuery,
     RestartPolicy, TaskState, TaskView, UpdateState, codes,
 };
+use starling_spec::update_options::PROMOTION_WAIT;
 use starling_spec::version::OFFLINE_WAIT;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -242,6 +243,10 @@ impl Deployer<'_> {
                         self.warn(&format!(
                             "the update of {name} continues in the background: {OFFLINE_WAIT}"
                         ));
+                        return Ok(());
+                    }
+                    UpdateState::UnderWay if reason().ends_with(PROMOTION_WAIT) => {
+                        self.note(&format!("updating {name}: {}", reason()));
                         return Ok(());
                     }
                     UpdateState::UnderWay => {

@@ -1,6 +1,7 @@
 //! Declared state: the services and schedules that users have asked for. This module has the table and the pure plan.
 //! `owner::reconciler` carries the plan out.
 
+mod automatic;
 mod goal;
 pub(crate) mod plan;
 mod rows;
@@ -17,6 +18,7 @@ use starling_wire::{JobId, JobSpec, StaticHash, Time};
 use crate::effect::Save;
 use crate::saved;
 use crate::table::{Row, Table};
+pub use automatic::FOLLOWS_LABEL;
 pub use goal::{Goal, Progress};
 pub(crate) use rows::{BUCKETS, Key, definition_row, rank};
 pub(crate) use writes::Writer;
@@ -211,7 +213,7 @@ impl Declarations {
     /// Whether all nodes delete this row, given the others.
     fn is_dropped(&self, entry: &Entry) -> bool {
         match entry {
-            Entry::Project(_) => false,
+            Entry::Project(_) | Entry::Follow(_) => false,
             Entry::Orders(it) => {
                 self.orders.len() >= MAX_ORDERS
                     && Some(&(it.last(), it.service)) < self.orders.first()

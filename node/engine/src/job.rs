@@ -6,6 +6,7 @@ mod role;
 mod search_log;
 mod sizes;
 mod task;
+mod territory;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use starling_placement::{Decision, Priority, Resources};
 use starling_wire::declared::Version;
 use starling_wire::job::MAX_COUNT;
+use starling_wire::sizing::Staging;
 use starling_wire::update::DEFAULT_WATCH_MS;
 use starling_wire::{
     Epoch, JobId, JobSpec, NodeId, Outcome, ResolvedImage, Scale, TaskId, Time, UpdateProgress,
@@ -31,6 +33,7 @@ pub use search_log::{Offer, SearchLog};
 use sizes::Sizes;
 pub use task::{MAX_PRIOR_PLACEMENTS, PriorPlacement, Task, TaskState, TaskStatus};
 pub(crate) use task::{StoredTask, TaskMut, is_task_ready};
+pub(crate) use territory::{Territory, position, wave_at};
 
 /// A job's position in its owner's queue.
 pub(crate) type QueueKey = starling_placement::QueueKey<Time, JobId>;
@@ -130,6 +133,10 @@ pub struct Job {
     pub planned: u64,
     /// The progress of replacing the job in `spec.replaces`.
     pub update: UpdateProgress,
+    /// The progress through the stages of that update.
+    pub(crate) staging: Staging,
+    /// The nodes that the job keeps while a staged update replaces it on each node. It is not stored.
+    pub(crate) remainder: Option<Territory>,
     /// For an update, the first version of its service, if known.
     pub(crate) first_version: Option<JobId>,
     /// The desired number of tasks, if the job was scaled.
@@ -215,6 +222,8 @@ impl Job {
             actor: taker,
             planned: 0,
             update: UpdateProgress::default(),
+            staging: Staging::default(),
+            remainder: None,
             first_version: None,
             scale: Scale::default(),
             sizes: Sizes::default(),

@@ -45,6 +45,8 @@ mod table;
 mod testing;
 mod text;
 pub mod trust;
+#[doc(hidden)]
+pub mod upgrade;
 mod versions;
 mod volumes;
 

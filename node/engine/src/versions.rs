@@ -71,3 +71,8 @@ pub(crate) const fn knows_v14(fixed: &NodeStatic) -> bool {
 pub(crate) const fn knows_v15(fixed: &NodeStatic) -> bool {
     fixed.protocol >= 15
 }
+
+/// Whether a node supports version 16: staged updates, scheduled pulls and followed repositories.
+pub(crate) const fn knows_v16(fixed: &NodeStatic) -> bool {
+    fixed.protocol >= 16
+}

@@ -21,7 +21,9 @@ pub use containers::{
     share_with_group, shared_networks,
 };
 #[doc(hidden)]
-pub use containers::{HostIdentity, identify};
+pub use containers::{
+    EVICTION_INTERVAL, HostIdentity, Latest, Login, Logins, Lookup, LookupError, identify,
+};
 pub use devices::{Declaration, DeclarationError, Devices};
 pub use error::{CommandError, RuntimeError};
 pub use executors::{ExecEvents, Executors, TaskNetwork};

@@ -7,6 +7,8 @@ pub mod certificates;
 #[doc(hidden)]
 pub mod contention;
 #[doc(hidden)]
+pub mod fleet;
+#[doc(hidden)]
 pub mod problems;
 #[doc(hidden)]
 pub mod projects;
@@ -551,6 +553,12 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns this node's content store.
     fn store(&self) -> &Store;
+
+    /// `None` if the backend updates neither images nor nodes.
+    #[doc(hidden)]
+    fn fleet(&self) -> Option<&dyn fleet::Fleet> {
+        None
+    }
 
     /// `None` if the backend stores no declarations.
     #[doc(hidden)]

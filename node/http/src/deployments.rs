@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use starling_api::{ApiError, Client, UserRole, codes};
+use starling_api::{ApiError, Client, CredentialKind, UserRole, UserView, codes};
 use tokio_util::sync::CancellationToken;
 
 use crate::access::{Caller, Identity};
+use crate::backend::fleet::{Delegate, Ticket};
 use crate::memory::Reservation;
 
 /// Maximum number of concurrent operations.
@@ -76,6 +77,31 @@ impl Deployments {
             memory: None,
             deployments: Arc::clone(self),
             ticket: ticket.into_bytes(),
+        })
+    }
+
+    /// Admits an operation for a user who is not connected, with the permissions that the user has now.
+    pub(crate) fn admit_delegate(
+        self: &Arc<Self>,
+        delegate: &Delegate,
+        users: Vec<UserView>,
+    ) -> Result<Ticket, ApiError> {
+        let mut identity = Identity::of_node(&delegate.name, None);
+        if !delegate.is_local {
+            let is_valid =
+                |it: &UserView| it.name == delegate.name && it.kind != CredentialKind::Invite;
+            identity.user = users.into_iter().find(is_valid).ok_or_else(|| {
+                ApiError::new(
+                    codes::FORBIDDEN,
+                    format!("the user {} was removed or has expired", delegate.name),
+                )
+                .with_remedy("run `starling follow` as another user")
+            })?;
+        }
+        let operation = self.admit(&Caller::new(identity, true))?;
+        Ok(Ticket {
+            text: String::from_utf8_lossy(&operation.ticket).into_owned(),
+            _operation: operation,
         })
     }
 

@@ -35,6 +35,7 @@ macro_rules! erased_backend {
             fn store(&self) -> &Store;
             fn declarations(&self) -> Option<&dyn Projects>;
             fn problems(&self) -> Option<&dyn Problems>;
+            fn fleet(&self) -> Option<&dyn crate::backend::fleet::Fleet>;
             fn cluster_backups(&self) -> Option<&dyn Backups>;
             fn dns_certificates(&self) -> Option<&dyn Certificates>;
             $(fn $method(&self, $($argument: $type),*) -> Reply<'_, $output>;)*
@@ -47,6 +48,10 @@ macro_rules! erased_backend {
 
             fn declarations(&self) -> Option<&dyn Projects> {
                 Backend::declarations(self)
+            }
+
+            fn fleet(&self) -> Option<&dyn crate::backend::fleet::Fleet> {
+                Backend::fleet(self)
             }
 
             fn cluster_backups(&self) -> Option<&dyn Backups> {

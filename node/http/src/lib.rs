@@ -37,7 +37,7 @@ pub use backend::{
 pub use error::HttpError;
 pub use listen::{HttpConfig, Listeners};
 #[doc(hidden)]
-pub use reader::trial_main;
+pub use reader::{limit_process, trial_main};
 pub use router::openapi;
 pub use starling_request as submit;
 pub use submit::{request_from_spec, spec_from_request};

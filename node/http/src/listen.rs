@@ -189,6 +189,17 @@ impl Listeners {
                 authority: authority.clone(),
                 host_names: self.host_names.as_slice().into(),
             };
+            let (deployments, users) = (Arc::clone(&app.deployments), authority.clone());
+            let tickets = move |delegate: &_| {
+                deployments
+                    .admit_delegate(delegate, users.iter().flat_map(|it| it.users()).collect())
+            };
+            let polling = app
+                .backend
+                .fleet()
+                .map(|it| it.poll_repositories(Arc::new(tickets)));
+            let _polling =
+                polling.map(|it| tokio_util::task::AbortOnDropHandle::new(tokio::spawn(it)));
             let server = Server {
                 service: TowerToHyperService::new(router(app)),
                 authority,

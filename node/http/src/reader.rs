@@ -144,11 +144,11 @@ async fn trial(program: &Path, request: &DeployRequest, state: &ClusterState) ->
     Ok(child.wait().await?.success())
 }
 
-/// The child. It limits itself, reads the request and any state from standard input, and discards the result.
-pub fn trial_main() -> io::Result<()> {
+/// Limits this process to `factor` times the memory and the CPU time for reading a file.
+pub fn limit_process(factor: u64) -> io::Result<()> {
     for (resource, limit) in [
-        (Resource::Data, MAX_MEMORY),
-        (Resource::Cpu, MAX_CPU),
+        (Resource::Data, factor * MAX_MEMORY),
+        (Resource::Cpu, factor * MAX_CPU),
         (Resource::Core, 0),
     ] {
         let limit = Some(
@@ -164,6 +164,12 @@ pub fn trial_main() -> io::Result<()> {
             },
         )?;
     }
+    Ok(())
+}
+
+/// The child. It limits itself, reads the request and any state from standard input, and discards the result.
+pub fn trial_main() -> io::Result<()> {
+    limit_process(1)?;
     let mut input = Vec::new();
     io::stdin()
         .take(2 * MAX_BODY as u64 + MAX_STATE)

@@ -91,6 +91,7 @@ fn collected(describes: bool) -> OpenApiRouter<App> {
         .routes(routes!(jobs::submit, jobs::list))
         .merge(deploy::routes())
         .merge(crate::routes::declared::routes())
+        .merge(crate::routes::fleet::routes())
         .merge(lifecycle::routes())
         .merge(batch::routes())
         .merge(crate::routes::users::routes())
@@ -168,14 +169,14 @@ fn collected(describes: bool) -> OpenApiRouter<App> {
 /// The OpenAPI document, as JSON.
 pub fn openapi() -> String {
     let (_, mut document) = collected(true).split_for_parts();
-    describe_address(&mut document);
+    describe_added_keys(&mut document);
     document
         .to_pretty_json()
         .unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
 }
 
-/// Adds the job key `address`, for which `JobRequest` has no field.
-fn describe_address(document: &mut utoipa::openapi::OpenApi) {
+/// Adds the job keys for which the released types have no fields.
+fn describe_added_keys(document: &mut utoipa::openapi::OpenApi) {
     let text = || Object::with_type(Type::String);
     let key = OneOf::builder().item(text()).item(Array::new(text())).description(Some(
         "Services only. Free IPv4 or IPv6 addresses of the LAN, at most 4, which a node with a ready task holds. \
@@ -187,6 +188,16 @@ fn describe_address(document: &mut utoipa::openapi::OpenApi) {
         .and_then(|it| it.schemas.get_mut("JobRequest"));
     if let Some(RefOr::T(Schema::Object(request))) = request {
         request.properties.insert("address".to_owned(), key.into());
+    }
+    let update = document
+        .components
+        .as_mut()
+        .and_then(|it| it.schemas.get_mut("UpdateRequest"));
+    let added = <starling_api::update_keys::UpdateKeys as utoipa::PartialSchema>::schema();
+    if let (Some(RefOr::T(Schema::Object(update))), RefOr::T(Schema::Object(added))) =
+        (update, added)
+    {
+        update.properties.extend(added.properties);
     }
 }
 

@@ -20,7 +20,21 @@ pub fn job_file(mut job: JobRequest) -> Result<String, toml::ser::Error> {
         addresses if addresses.is_empty() => String::new(),
         addresses => format!("address = {}\n", toml::Value::from(addresses)),
     };
-    Ok(format!("{comment}{address}{}", toml::to_string(&job)?))
+    let mut keys = job.take_update_keys().unwrap_or_default();
+    keys.promote
+        .iter_mut()
+        .for_each(|it| convert(it, "ms", &TIME_UNITS));
+    let update = match toml::to_string(&keys)? {
+        keys if keys.is_empty() => keys,
+        keys => format!(
+            "\n[update]\n{}{keys}",
+            toml::to_string(&job.update.take().unwrap_or_default())?
+        ),
+    };
+    Ok(format!(
+        "{comment}{address}{}{update}",
+        toml::to_string(&job)?
+    ))
 }
 
 /// The API returns sizes in bytes and times in milliseconds.

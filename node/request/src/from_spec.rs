@@ -18,6 +18,16 @@ use crate::{
 
 /// Returns the request that produces `spec`.
 pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
+    let mut request = convert(spec);
+    request.add_update_keys(
+        spec.update_options()
+            .map(update::options_into_keys)
+            .unwrap_or_default(),
+    );
+    request
+}
+
+fn convert(spec: &JobSpec) -> JobRequest {
     let JobSpec {
         name,
         project,

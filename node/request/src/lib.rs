@@ -69,8 +69,10 @@ struct SharedFields {
 }
 
 /// Validates `request` and fills in the defaults. An error names the invalid field.
-pub fn spec_from_request(request: JobRequest) -> Result<JobSpec, ApiError> {
-    let spec = convert(request)?;
+pub fn spec_from_request(mut request: JobRequest) -> Result<JobSpec, ApiError> {
+    let options = update::options_from_keys(request.take_update_keys()?)?;
+    let mut spec = convert(request)?;
+    spec.set_update_options(Some(options));
     spec.check().map_err(from_spec_error)?;
     sizing::check_sleep(&spec)?;
     Ok(spec)

@@ -1,9 +1,12 @@
 //! Converts readiness checks and update settings.
 
+use starling_api::update_keys::UpdateKeys;
 use starling_api::{ApiError, Quantity, ReadyRequest, UpdateFailure, UpdateOrder, UpdateRequest};
+use starling_placement::Constraint;
 use starling_spec::readiness::DEFAULT_SPAN_MS;
 use starling_spec::update::{OnFailure, Order};
-use starling_spec::{Readiness, Update};
+use starling_spec::update_options::UpdateOptions;
+use starling_spec::{Readiness, Schedule, Update};
 
 pub(crate) fn ready_from_request(
     ready: Option<ReadyRequest>,
@@ -110,10 +113,107 @@ pub(crate) fn into_request(update: &Update) -> UpdateRequest {
     }
 }
 
+/// The value of `update.promote` that waits for a user.
+const MANUAL: &str = "manual";
+/// The start of a schedule with a time zone, as in a crontab.
+const TIME_ZONE: &str = "CRON_TZ=";
+const UTC: &str = "UTC";
+
+pub(crate) fn options_from_keys(keys: UpdateKeys) -> Result<UpdateOptions, ApiError> {
+    let UpdateKeys {
+        canary,
+        waves,
+        promote,
+        pull,
+    } = keys;
+    let waves = waves
+        .iter()
+        .map(|it| it.parse::<Constraint>())
+        .collect::<Result<_, _>>();
+    let promote = promote.filter(|it| it.to_string() != MANUAL);
+    let schedule = |text: String| {
+        let zoned = text
+            .strip_prefix(TIME_ZONE)
+            .and_then(|it| it.split_once(' '));
+        let (time_zone, pattern) = zoned.unwrap_or((UTC, &text));
+        Schedule {
+            pattern: pattern.trim().to_owned(),
+            time_zone: time_zone.to_owned(),
+            ..Schedule::default()
+        }
+    };
+    Ok(UpdateOptions {
+        canary: canary.unwrap_or(0),
+        waves: waves.map_err(|error| {
+            ApiError::invalid(
+                "update.waves",
+                error.to_string(),
+                "write one constraint for each wave, such as ring=early",
+            )
+        })?,
+        promote_ms: promote
+            .map(|it| it.long_millis("update.promote"))
+            .transpose()?,
+        pull: pull.map(schedule),
+    })
+}
+
+pub(crate) fn options_into_keys(options: &UpdateOptions) -> UpdateKeys {
+    let UpdateOptions {
+        canary,
+        waves,
+        promote_ms,
+        pull,
+    } = options;
+    UpdateKeys {
+        canary: Some(*canary).filter(|it| *it > 0),
+        waves: waves.iter().map(ToString::to_string).collect(),
+        promote: promote_ms.map(|millis| Quantity::Text(format!("{millis}ms"))),
+        pull: pull.as_ref().map(|it| match &*it.time_zone {
+            UTC => it.pattern.clone(),
+            zone => format!("{TIME_ZONE}{zone} {}", it.pattern),
+        }),
+    }
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stages_and_pulls_survive_a_client_that_does_not_know_them() {
+        let job = |update: serde_json::Value| {
+            let keys = serde_json::json!({
+                "image": "a", "project": "p", "name": "a", "restart": "always", "on": "each-node", "update": update,
+            });
+            crate::spec_from_request(serde_json::from_value(keys).unwrap())
+        };
+        let spec = job(serde_json::json!({
+            "canary": 2, "waves": ["ring=a,b", "site!=hq"], "promote": 90, "pull": "CRON_TZ=Europe/Berlin 0 4 * * *",
+        }))
+        .unwrap();
+        let options = spec.update_options().unwrap();
+        assert_eq!(
+            (options.canary, options.waves.len(), options.promote_ms),
+            (2, 2, Some(90_000))
+        );
+        let shown = serde_json::to_value(crate::request_from_spec(&spec)).unwrap();
+        assert_eq!(shown["update"], serde_json::json!({}));
+        assert_eq!(
+            crate::spec_from_request(serde_json::from_value(shown).unwrap()).unwrap(),
+            spec
+        );
+        for (key, value) in [
+            ("promote", "1m"),
+            ("promote", "soon"),
+            ("pull", "daily"),
+            ("pull", "CRON_TZ=Mars 0 4 * * *"),
+        ] {
+            let error = job(serde_json::json!({key: value})).unwrap_err();
+            assert_eq!(error.field, Some(format!("update.{key}")));
+        }
+    }
 
     #[test]
     fn readiness_and_update_settings_round_trip() {

@@ -165,6 +165,10 @@ update.at_once | pcv | [#]
 update.watch | pcv | ["#ms"]
 update.within | pcv | ["#ms"]
 update.on_failure | pcv | ["pause"] | {"update.at_once": 2}
+update.canary | pcv | [#] | {"restart": "always"}
+update.waves | pcv | [["ring=#"], ["a=b", "c!=d"]] | {"restart": "always", "name": "web", "on": "each-node"}
+update.promote | pcv | ["#m"] | {"restart": "always", "update.canary": 1}
+update.pull | c | ["0 4 * * *", "CRON_TZ=Europe/Berlin 0 4 * * *"] | {"restart": "always", "name": "web", "project": "shop"}
 "##;
 
 struct Field {

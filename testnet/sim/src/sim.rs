@@ -41,7 +41,7 @@ mod volumes;
 mod world;
 
 pub(crate) use backups::Backup;
-pub use declared::UNFETCHABLE;
+pub use declared::{BROKEN, UNFETCHABLE};
 pub use disk::{Condition, Disk};
 pub use execute::{Durations, End, Runs, SLOW_STOP};
 pub use lan::Lan;

@@ -252,6 +252,14 @@ impl Builder<'_> {
                 let user = roster.free_user(*user);
                 roster.isolated.insert(project.clone(), user);
             }
+            Action::Upgrade(upgrade) => {
+                (roster.upgrade, roster.upgrade_halt) = (Some((entry.hash, upgrade.clone())), None);
+            }
+            Action::HaltUpgrade { upgrade, reason }
+                if roster.upgrade.as_ref().is_some_and(|it| it.0 == *upgrade) =>
+            {
+                roster.upgrade_halt.get_or_insert_with(|| reason.clone());
+            }
             // A replacement follows the key that it replaces.
             Action::RecoveryKey { key } => roster.recovery_key = Some(*key),
             _ => {}

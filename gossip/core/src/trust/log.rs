@@ -444,6 +444,7 @@ impl Log {
             | Action::Credential(_)
             | Action::Isolate { .. }
             | Action::Names(_)
+            | Action::Upgrade(_)
                 if is_nearly_full =>
             {
                 TrustError::Full

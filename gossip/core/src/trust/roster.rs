@@ -5,7 +5,7 @@ use std::fmt;
 
 use starling_types::trust::{
     Action, Credential, CredentialKind, Entry, EntryHash, GrantedLabels, Invite, KeyId, NodeRole,
-    PROJECT_USERS, UserRole,
+    PROJECT_USERS, Upgrade, UserRole,
 };
 use starling_types::{NodeId, Time};
 
@@ -279,6 +279,8 @@ pub struct Roster {
     pub(super) invites: BTreeMap<KeyId, InviteState>,
     pub(super) credentials: BTreeMap<KeyId, CredentialState>,
     pub(super) isolated: BTreeMap<String, u32>,
+    pub(super) upgrade: Option<(EntryHash, Upgrade)>,
+    pub(super) upgrade_halt: Option<String>,
     pub(super) recovery_key: Option<KeyId>,
     pub(super) conflicts: Vec<Conflict>,
 }
@@ -292,6 +294,18 @@ impl Roster {
     /// The hash of the first entry.
     pub fn genesis(&self) -> Option<EntryHash> {
         self.genesis.map(|(hash, _)| hash)
+    }
+
+    /// The latest upgrade, and its entry.
+    #[doc(hidden)]
+    pub const fn upgrade(&self) -> Option<&(EntryHash, Upgrade)> {
+        self.upgrade.as_ref()
+    }
+
+    /// The reason why the latest upgrade was halted, if it was.
+    #[doc(hidden)]
+    pub fn upgrade_halt(&self) -> Option<&str> {
+        self.upgrade_halt.as_deref()
     }
 
     /// The projects that are isolated or have had a deployer. The jobs of a revoked deployer may still run.

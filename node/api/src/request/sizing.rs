@@ -15,6 +15,7 @@ use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{ObjectBuilder, OneOfBuilder as OneOf, Schema, Type};
 
 use crate::quantity::AUTO;
+use crate::update_keys::UpdateTable;
 use crate::{ApiError, JobRequest, MetricRequest, Quantity, clipped};
 
 /// A performance target. Exactly one of `p95`, `rate`, `finish` and `backlog` is required.
@@ -300,12 +301,16 @@ impl<'de> Deserialize<'de> for JobRequest {
                     count,
                     progress,
                     addresses: Vec::new(),
+                    update: None,
                 };
                 let mut request = JobRequest::deserialize(MapAccessDeserializer::new(&mut keys))?;
                 if let Some(count) = keys.count {
                     (request.count, request.max_count) = (count.min, count.max);
                 }
                 keys.addresses.iter().for_each(|it| request.add_address(it));
+                if let Some(update) = keys.update {
+                    update.apply(&mut request);
+                }
                 if let Some(progress) = keys.progress {
                     progress.apply(&mut request)?;
                 }
@@ -317,12 +322,13 @@ impl<'de> Deserialize<'de> for JobRequest {
     }
 }
 
-/// A job's table without `count`, `progress` and `address`, whose values it stores.
+/// A job's table without `count`, `progress`, `address` and `update`, whose values it stores.
 struct OtherKeys<M> {
     map: M,
     count: Option<TaskCount>,
     progress: Option<ProgressRequest>,
     addresses: Vec<String>,
+    update: Option<UpdateTable>,
 }
 
 #[derive(Deserialize)]
@@ -336,6 +342,7 @@ enum Key<K, V> {
     Count(K),
     Progress(K),
     Address(K),
+    Update(K),
     Other(V),
 }
 
@@ -347,6 +354,7 @@ impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for KeySeed<K> {
             "count" => Ok(Key::Count(self.0)),
             "progress" => Ok(Key::Progress(self.0)),
             "address" => Ok(Key::Address(self.0)),
+            "update" => Ok(Key::Update(self.0)),
             key => (self.0.deserialize(StrDeserializer::new(key))).map(Key::Other),
         }
     }
@@ -369,6 +377,9 @@ impl<'de, M: MapAccess<'de>> MapAccess<'de> for OtherKeys<M> {
                 }
                 Some(Key::Address(unused)) => {
                     (seed, Addresses(self.addresses)) = (unused, self.map.next_value()?);
+                }
+                Some(Key::Update(unused)) => {
+                    (seed, self.update) = (unused, self.map.next_value()?);
                 }
                 Some(Key::Other(key)) => return Ok(Some(key)),
                 None => return Ok(None),

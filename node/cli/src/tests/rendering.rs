@@ -189,11 +189,11 @@ fn nodes_as_a_table() {
     });
     let table = nodes::nodes_table(&nodes, &links, &[], PLAIN);
     let expected = "\
-NODE         ID        STATE       SYSTEM        CONTAINERS       VMS  TASKS  CPU FREE  CPU IDLE    MEMORY FREE  DISK FREE  PRESSURE   SEEN  ROUTE        RTT
-attic *      77777777  alive       linux x86_64  docker 20.10.24  kvm      3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms  -              -
-cellar\u{fffd}[31m  77777777  dead        linux x86_64  docker 20.10.24  kvm      3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms  no route       -
-attic *      77777777  draining    linux x86_64  -                -        3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms  via attic   82ms
-attic *      77777777  disk error  linux x86_64  -                -        3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms  direct     0.3ms
+NODE         ID        STATE       VERSION  SYSTEM        CONTAINERS       VMS  TASKS  CPU FREE  CPU IDLE    MEMORY FREE  DISK FREE  PRESSURE   SEEN  ROUTE        RTT
+attic *      77777777  alive       0.1.0    linux x86_64  docker 20.10.24  kvm      3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms  -              -
+cellar\u{fffd}[31m  77777777  dead        0.1.0    linux x86_64  docker 20.10.24  kvm      3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms  no route       -
+attic *      77777777  draining    0.1.0    linux x86_64  -                -        3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms  via attic   82ms
+attic *      77777777  disk error  0.1.0    linux x86_64  -                -        3  6.5 of 8       6.4  8GiB of 16GiB      50GiB   cpu 25%  300ms  direct     0.3ms
 ";
     assert_eq!(table, expected, "\n{table}");
 }

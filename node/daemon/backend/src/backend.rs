@@ -482,6 +482,10 @@ impl Backend for Cluster {
         self.contents.read_part(node, part).await
     }
 
+    fn fleet(&self) -> Option<&dyn starling_http::backend::fleet::Fleet> {
+        Some(self)
+    }
+
     fn declarations(&self) -> Option<&dyn Projects> {
         Some(self)
     }

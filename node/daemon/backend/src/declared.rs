@@ -167,6 +167,7 @@ impl Cluster {
             source,
             restores,
             merges,
+            commit,
             ..
         } = change;
         let apply = Apply {
@@ -178,12 +179,20 @@ impl Cluster {
                 author,
                 source,
                 restores,
+                commit: commit.clone(),
             }),
         };
+        let is_last = apply.provenance.is_some();
+        if commit.is_some() {
+            self.require_follow(&project).await?;
+        }
         let specs = apply.jobs.clone();
         // The second check finds a command that another node has accepted at the same moment.
         self.check_base(&project, merges, source).await?;
         self.write(Change::Apply(apply)).await?;
+        if is_last {
+            self.local.pulled.forget(&project);
+        }
         self.check_base(&project, merges, source).await?;
         let with_files = prepared
             .iter()
@@ -296,6 +305,7 @@ impl Cluster {
         else {
             return Ok((spec, false));
         };
+        let options = spec.update_options().cloned();
         let mut based = JobSpec {
             count: spec.count,
             after: spec.after,
@@ -304,6 +314,7 @@ impl Cluster {
             ..old.definition()
         };
         based.set_sizing(spec.sizing);
+        based.set_update_options(options);
         Ok((based, true))
     }
 

@@ -185,7 +185,11 @@ impl Cluster {
         let records_ids = !self.local.read(has_older_member).await.unwrap_or(true);
         let steps = spec.group.steps.iter_mut();
         let steps = steps.filter(|step| step.container.iter().any(|it| it.image != name));
-        join_all(steps.map(|step| self.resolve_step(step, previous.as_ref(), records_ids))).await;
+        join_all(
+            steps
+                .map(|step| self.resolve_step(step, &spec.project, previous.as_ref(), records_ids)),
+        )
+        .await;
         let Some(container) = &mut spec.container else {
             return Vec::new();
         };
@@ -201,7 +205,7 @@ impl Cluster {
                 .as_ref()
                 .filter(|it| recorded_name(it) == Some(&name));
             let chosen = choose(
-                &self.candidates(&offers),
+                &self.candidates(&offers, (&spec.project, &name)),
                 same.map(|job| Previous::of(job, "")).as_ref(),
             );
             container.resolved.ids = chosen.into_iter().map(|(image, _)| image).collect();
@@ -226,7 +230,13 @@ impl Cluster {
         paths.into_iter().map(warning).collect()
     }
 
-    async fn resolve_step(&self, step: &mut Step, previous: Option<&JobDetail>, records_ids: bool) {
+    async fn resolve_step(
+        &self,
+        step: &mut Step,
+        project: &str,
+        previous: Option<&JobDetail>,
+        records_ids: bool,
+    ) {
         let Some(container) = &mut step.container else {
             return;
         };
@@ -238,7 +248,10 @@ impl Cluster {
             let same = previous
                 .filter(|job| recorded_steps(job).any(|it| it == (&step.name, &container.image)));
             let same = same.map(|job| Previous::of(job, &step.name));
-            let chosen = choose(&self.candidates(&offers), same.as_ref());
+            let chosen = choose(
+                &self.candidates(&offers, (project, &container.image)),
+                same.as_ref(),
+            );
             container.resolved.ids = chosen.into_iter().map(|(image, _)| image).collect();
         }
     }
@@ -254,9 +267,21 @@ impl Cluster {
         self.job_from(id, &owner, false).await.ok()
     }
 
-    fn candidates(&self, offers: &[(String, Offer)]) -> Vec<Candidate> {
+    /// The images on the nodes, and those that were just pulled for the project.
+    fn candidates(
+        &self,
+        offers: &[(String, Offer)],
+        (project, name): (&str, &str),
+    ) -> Vec<Candidate> {
+        let pulled = self.local.pulled.get(project, name).into_iter();
+        let pulled = pulled.map(|(image, differs)| Candidate {
+            created_ms: if differs { u64::MAX } else { 0 },
+            image,
+            cached: false,
+            is_local: true,
+        });
         let candidate = |offer| Candidate::new(offer, &self.me.id);
-        offers.iter().filter_map(candidate).collect()
+        offers.iter().filter_map(candidate).chain(pulled).collect()
     }
 
     pub(crate) async fn check_image(&self, job: &JobRef) -> Result<ImageStatus, ApiError> {
@@ -267,7 +292,10 @@ impl Cluster {
         let all: Vec<_> = main.into_iter().chain(recorded_steps(&job)).collect();
         for (step, name) in all {
             let (offers, _) = self.contents.find_images(name).await;
-            let chosen = choose(&self.candidates(&offers), Some(&Previous::of(&job, step)));
+            let chosen = choose(
+                &self.candidates(&offers, (&job.summary.project, name)),
+                Some(&Previous::of(&job, step)),
+            );
             for (image, _) in chosen.into_iter().filter(|(_, is_newer)| *is_newer) {
                 let mut image = view(image);
                 step.clone_into(&mut image.step);

@@ -18,6 +18,7 @@ mod exec;
 mod exposure;
 mod fault_plan;
 mod faults;
+mod fleet;
 mod forget;
 mod gather;
 mod images;
@@ -64,6 +65,7 @@ use starling_wire::NodeId;
 
 pub use backups::BackupService;
 pub use exec::Sessions;
+pub use fleet::{Labels, PulledImages, append_action};
 pub use forget::forget;
 pub use keys::Keys;
 pub use node_service::NodeService;

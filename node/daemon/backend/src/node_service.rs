@@ -32,6 +32,8 @@ use super::metrics;
 pub struct NodeService {
     pub handle: Handle,
     pub keys: crate::Keys,
+    pub labels: crate::Labels,
+    pub pulled: crate::PulledImages,
     pub backups: crate::BackupService,
     pub reserved_hosts: crate::ReservedHosts,
     /// The output of this node's tasks.

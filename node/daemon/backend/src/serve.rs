@@ -159,6 +159,7 @@ plain_calls! {
     Unpin(job) => local.sizing(Unpin(job)),
     Retarget(job, sizing) => local.sizing(Retarget(job, sizing)),
     Leave => local.leave(),
+    Label(change) => local.change_labels(change),
     MakeFaults(parts) => ready(local.faults.accept(parts)),
     Faults => ready(Ok(local.faults.views())),
     EndFaults(request) => ready(Ok(local.faults.end(request))),
@@ -272,6 +273,12 @@ async fn dispatch(
         }
         PeerRequest::Backlog(key, source) => {
             respond::<super::backlog::Backlog>(reply, &local.backlog(key, *source).await).await
+        }
+        PeerRequest::Promote(job, all) => {
+            respond::<super::fleet::Promote>(reply, &local.promote(job, all).await).await;
+        }
+        PeerRequest::LatestImage(lookup) => {
+            respond::<super::fleet::LatestImage>(reply, &local.latest_image(lookup).await).await;
         }
         PeerRequest::Performance(job) => {
             respond::<super::performance::Performance>(reply, &local.performance(job).await).await

@@ -57,7 +57,15 @@ impl NodeService {
         found
             .problems
             .extend(shipping.map(|text| (HealthLevel::Warning, None, text)));
+        let fleet = self.fleet_problems().await?;
+        found.problems.extend(
+            fleet
+                .into_iter()
+                .map(|text| (HealthLevel::Warning, None, text)),
+        );
         let notes = self.handle.notes();
+        found.follows = notes.follows.values().cloned().collect();
+        found.upgrade.clone_from(&notes.upgrade);
         found
             .problems
             .extend(notes.clones().map(|text| (HealthLevel::Error, None, text)));
@@ -139,6 +147,7 @@ impl Problems for Cluster {
             }
             let mut found = problems(&parts, &nodes.items, &jobs);
             found.extend(backups.flatten());
+            warnings.extend(self.local.read(crate::fleet::upgrade_problem).await?);
             found.extend(crate::secrets::problems(
                 secrets,
                 &parts,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use starling_api::{ApiError, Change, Changed, JobState, JobSummary, Submitted, codes};
 use starling_engine::declared::Edit;
-use starling_engine::{Command, Engine, Reply};
+use starling_engine::{Command, Engine, Reply, Step};
 use starling_http::JobRef;
 use starling_peer::call;
 use starling_request::spec_from_request;
@@ -87,7 +87,7 @@ impl NodeService {
         let fixed = fixed.filter(|_| spec.sizing.count.is_none());
         let (count, sizing) = (fixed.unwrap_or(spec.count), spec.sizing.specified());
         let is_same = count == spec.count && sizing == spec.sizing;
-        let spec = JobSpec {
+        let mut spec = JobSpec {
             replaces: Some(job),
             key: String::new(),
             // The original encoding, with fields of newer versions, also contains the count.
@@ -96,10 +96,22 @@ impl NodeService {
             sizing,
             ..spec
         };
+        spec.skip_stages();
         let submitted = self.submit(spec).await?;
         Ok(Changed {
             job: submitted.job,
             is_new: true,
+        })
+    }
+
+    /// Promotes the current stage of an update, or all its stages.
+    pub(crate) async fn promote(&self, job: JobId, all: bool) -> Result<Changed, ApiError> {
+        self.handle
+            .step(move |request| Step::Promote { request, job, all })
+            .await?;
+        Ok(Changed {
+            job: job.to_string(),
+            is_new: false,
         })
     }
 
@@ -175,6 +187,7 @@ impl Cluster {
                 // Resolves the name, so that the new tasks do not run whichever image their nodes have.
                 let mut spec = spec_from_request(detail.spec)?;
                 spec.replaces = Some(job);
+                spec.skip_stages();
                 self.resolve_image(&mut spec).await;
                 if spec.container.iter().any(|it| !it.resolved.is_empty()) {
                     let job = self.submit_replacement(job, spec).await?.job;

@@ -346,6 +346,17 @@ impl Driver {
             [(NodeView::BLOCKED_PORT, port.as_deref())],
             &mut self.fixed.labels,
         );
+        let notes = self
+            .parts
+            .notes
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let labels = notes
+            .labels
+            .iter()
+            .map(|(key, value)| (&**key, value.as_deref()));
+        has_changed |= super::conditions::apply(labels, &mut self.fixed.labels);
+        drop(notes);
         let (engine, executor) = (&self.parts.engine, &self.parts.executor);
         has_changed |= self
             .parts

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// Maximum time for the new program to check the configuration.
@@ -32,9 +33,44 @@ impl Fallback {
     }
 }
 
+/// The variable with the installed program, in a daemon that tries another one.
+const INSTALLED: &str = "STARLING_INSTALLED_PROGRAM";
+/// The program that the next reload tries.
+static TRIAL: OnceLock<PathBuf> = OnceLock::new();
+/// The path of this program. An upgrade replaces the file, after which it cannot be read.
+static OWN: OnceLock<PathBuf> = OnceLock::new();
+
+/// Whether this program runs on trial, in place of the installed one.
+pub fn is_on_trial() -> bool {
+    std::env::var_os(INSTALLED).is_some()
+}
+
+/// The program that the service manager starts.
+pub fn installed_program() -> io::Result<&'static Path> {
+    if let Some(known) = OWN.get() {
+        return Ok(known);
+    }
+    let path =
+        std::env::var_os(INSTALLED).map_or_else(std::env::current_exe, |it| Ok(it.into()))?;
+    Ok(OWN.get_or_init(|| path))
+}
+
+/// Makes the next reload execute another program. Any later start runs the installed one again.
+pub fn try_next(program: PathBuf) {
+    TRIAL.get_or_init(|| program);
+}
+
+/// The program that a reload executes.
+pub fn next_program() -> io::Result<&'static Path> {
+    TRIAL.get().map_or_else(installed_program, |it| Ok(it))
+}
+
 fn command(exe: &Path, fallback: Option<Fallback>) -> std::process::Command {
     let mut command = std::process::Command::new(exe);
-    command.env_remove(FALLBACK_FILE).env_remove(FALLBACK_CAUSE);
+    command
+        .env_remove(FALLBACK_FILE)
+        .env_remove(FALLBACK_CAUSE)
+        .env_remove(INSTALLED);
     if let Some(Fallback { file, cause }) = fallback {
         command
             .env(FALLBACK_FILE, file)
@@ -46,12 +82,16 @@ fn command(exe: &Path, fallback: Option<Fallback>) -> std::process::Command {
 /// Executes the binary now at `exe`.
 /// Returns only on failure; the service manager then restarts the daemon.
 pub fn begin_anew(exe: &Path, fallback: Option<Fallback>) -> io::Error {
-    let error = command(exe, fallback).args(arguments()).exec();
+    let installed = OWN.get().filter(|it| *it != exe).map(|it| (INSTALLED, it));
+    let error = command(exe, fallback)
+        .envs(installed)
+        .args(arguments())
+        .exec();
     io::Error::other(format!("{}: {error}", exe.display()))
 }
 
 /// The current arguments, except the one-time flags for joining and recovery.
-fn arguments() -> Vec<OsString> {
+pub fn arguments() -> Vec<OsString> {
     let mut args = Vec::new();
     let mut given = std::env::args_os().skip(1);
     while let Some(arg) = given.next() {

@@ -21,6 +21,14 @@ pub struct Notes {
     clones: BTreeMap<NodeId, (Instant, String)>,
     /// Why a member refused this node, unless a later handshake has succeeded.
     pub refusal: Option<String>,
+    /// Labels that the driver publishes, or with `None` removes.
+    pub labels: BTreeMap<String, Option<String>>,
+    /// The reason for this node's state in an upgrade.
+    pub upgrade: Option<String>,
+    /// The last poll of each repository that this node polls.
+    pub follows: BTreeMap<String, starling_api::fleet::FollowView>,
+    /// The failure of the last scheduled pull of each job, by its qualified name.
+    pub failed_pulls: BTreeMap<String, String>,
     /// When an external proxy last read the published names.
     pub proxy_polled_at: Option<Instant>,
 }

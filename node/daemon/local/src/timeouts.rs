@@ -12,6 +12,8 @@ pub struct Timeouts {
     pub disk_check: Duration,
     /// Maximum time without progress in a transfer.
     pub fetch: Duration,
+    /// Time for which a new version must work before it is installed.
+    pub trial: Duration,
 }
 
 impl Default for Timeouts {
@@ -20,13 +22,14 @@ impl Default for Timeouts {
             notify: Duration::from_secs(10),
             disk_check: Duration::from_secs(15),
             fetch: Duration::from_secs(30),
+            trial: Duration::from_secs(30),
         }
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{VARIABLE}: invalid entry `{0}`; expected notify=, disk_check= or fetch= with a positive duration"
+    "{VARIABLE}: invalid entry `{0}`; expected notify=, disk_check=, fetch= or trial= with a positive duration"
 )]
 pub struct InvalidTimeout(String);
 
@@ -45,6 +48,7 @@ impl Timeouts {
                 "notify" => &mut timeouts.notify,
                 "disk_check" => &mut timeouts.disk_check,
                 "fetch" => &mut timeouts.fetch,
+                "trial" => &mut timeouts.trial,
                 _ => return Err(invalid()),
             } = value.filter(|it| !it.is_zero()).ok_or_else(invalid)?;
         }

@@ -184,6 +184,23 @@ pub enum PeerRequest {
     PendingHosts,
     /// A request about backups. Since version 15.
     Backup(backup::BackupRequest),
+    /// Promotes a stage of an update, or all, at its acting owner. Since version 16, as are those below.
+    Promote(JobId, bool),
+    /// Looks an image up on the node or in its registry.
+    LatestImage(ImageLookup),
+    /// Changes the node's labels.
+    Label(starling_api::fleet::LabelChange),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ImageLookup {
+    pub image: String,
+    /// The project whose credentials apply, and a job of it that is placed on the node.
+    pub project: String,
+    pub job: Option<JobId>,
+    /// Whether the registry is asked, and whether layers are downloaded.
+    pub asks_registry: bool,
+    pub pulls: bool,
 }
 
 /// A request to a node that stores a volume's data.
@@ -238,6 +255,8 @@ const DETAIL_TIMEOUT: Duration = Duration::from_millis(500);
 const LONG_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for unpacking or renaming a volume.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// Timeout for pulling an image.
+const PULL_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Timeout for deleting a volume.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -250,6 +269,8 @@ impl PeerRequest {
             | Self::Change { .. }
             | Self::Retarget(..)
             | Self::Unpin(_)
+            | Self::Promote(..)
+            | Self::Label(_)
             | Self::Audit(_)
             | Self::Backup(backup::BackupRequest::Inventory | backup::BackupRequest::HasData(_))
             | Self::Batch(..)
@@ -264,6 +285,8 @@ impl PeerRequest {
             Self::Volume(VolumeRequest::Promote { .. } | VolumeRequest::Adopt { .. }) => {
                 RECOVERY_TIMEOUT
             }
+            Self::LatestImage(ImageLookup { pulls: true, .. }) => PULL_TIMEOUT,
+            Self::LatestImage(_) => LONG_RESPONSE_TIMEOUT.saturating_mul(4),
             Self::FailedChecks => DETAIL_TIMEOUT,
             Self::Offers(..) => RESPONSE_TIMEOUT.saturating_mul(2),
             _ => RESPONSE_TIMEOUT,

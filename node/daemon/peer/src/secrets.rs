@@ -168,4 +168,6 @@ pub enum SecretCall {
     StoredBackup(Digest),
     /// Like `Offer`, from a worker on which the recovery key has restored the entries. The key signs both nodes' IDs.
     HandOver(Vec<Entry>, Signature),
+    /// The entries of the registry credentials with this project and name. Since version 16.
+    Login(String, String),
 }

@@ -43,11 +43,7 @@ pub struct SecretsForBackup {
 
 impl Secrets {
     pub async fn backup_settings(&self) -> Result<Option<Value>, ApiError> {
-        let survey = self.survey(Some("")).await?;
-        match survey.history("", SETTINGS).latest() {
-            Some(entry) => self.read_value(&survey, entry).await.map(Some),
-            None => Ok(None),
-        }
+        self.latest_value("", SETTINGS).await
     }
 
     /// The settings if this node is one of their holders. It calls no other node.

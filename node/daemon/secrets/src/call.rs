@@ -22,6 +22,7 @@ starling_peer::calls! {
     pub(crate) Release(id: SecretId, to: Recipient, proof: Box<ClaimProof>) -> Sealed;
     pub(crate) Certificates -> Vec<Entry>;
     pub(crate) Certificate(id: SecretId, to: Recipient) -> Sealed;
+    pub(crate) Login(project: String, name: String) -> Vec<Entry>;
     pub(crate) Uses -> BTreeSet<Use>;
     pub(crate) Waiting(task: TaskId) -> Option<String>;
     pub(crate) IsUnfinished(job: JobId) -> Option<bool>;

@@ -26,6 +26,7 @@ mod dns_orders;
 mod error;
 mod holders;
 mod host;
+mod logins;
 mod manage;
 mod order;
 mod recovery;

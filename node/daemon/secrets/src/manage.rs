@@ -75,7 +75,11 @@ fn reuses_any_version(request: &SetSecret) -> bool {
 /// Validates a request, and decodes its value.
 fn value_of(request: &SetSecret) -> Result<Value, ApiError> {
     let certificate = request.name.strip_prefix(TLS_PREFIX);
-    if !is_name(certificate.unwrap_or(&request.name)) {
+    let registry = request
+        .name
+        .strip_prefix(starling_spec::secrets::REGISTRY_PREFIX);
+    let host = registry.map(|it| it.replacen(':', ".", 1));
+    if !is_name(certificate.or(host.as_deref()).unwrap_or(&request.name)) {
         // The name is not repeated, because it may be `NAME=VALUE`.
         let remedy = format!("use at most {MAX_NAME} letters, digits, `_`, `.` and `-`");
         return Err(ApiError::invalid("name", "the name is invalid", remedy));
@@ -95,6 +99,12 @@ fn value_of(request: &SetSecret) -> Result<Value, ApiError> {
     if certificate.is_some() && !(has("PRIVATE KEY-----") && has("BEGIN CERTIFICATE")) {
         let problem = "a TLS secret needs a private key and a certificate";
         return Err(invalid(problem, "concatenate both in PEM format"));
+    }
+    if registry.is_some() && crate::logins::parse(&value).is_none() {
+        return Err(invalid(
+            "the credentials of a registry have no user name",
+            "write USER:PASSWORD",
+        ));
     }
     Ok(value)
 }

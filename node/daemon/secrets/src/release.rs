@@ -98,7 +98,12 @@ fn check_claim(
 
 fn check_named(id: &SecretId, spec: &JobSpec) -> Result<(), ApiError> {
     let mut named = spec.secrets.iter().filter_map(|secret| id_of(spec, secret));
-    if named.any(|named| named == *id) {
+    let mut logins = spec
+        .containers()
+        .map(|it| starling_spec::secrets::registry_secret(&it.image));
+    if named.any(|named| named == *id)
+        || (id.project == spec.project && logins.any(|it| it == id.name))
+    {
         return Ok(());
     }
     let text = format!("the job does not name the secret {id}");

@@ -36,6 +36,7 @@ fn is_permitted(call: &SecretCall, from: &NodeId, roster: &Roster) -> bool {
             roster.granted(from, INGRESS_GRANT)
         }
         SecretCall::Release(..)
+        | SecretCall::Login(..)
         | SecretCall::Waiting(_)
         | SecretCall::IsUnfinished(_)
         | SecretCall::Removed(_)
@@ -108,6 +109,11 @@ impl Secrets {
                 let request = ("read TLS key", allowed.map(|()| None));
                 call::Certificate::reply(&self.give(id, (from, to), request).await)
             }
+            SecretCall::Login(project, name) => call::Login::reply(&Ok(catalog.entries(|id| {
+                id.project == project
+                    && id.name == name
+                    && name.starts_with(starling_spec::secrets::REGISTRY_PREFIX)
+            }))),
             SecretCall::Uses => {
                 call::Uses::reply(&handle.read(manage::uses).await.map_err(Into::into))
             }

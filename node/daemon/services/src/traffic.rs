@@ -151,9 +151,7 @@ impl Ledger {
             let meter = self.meter(it.key, it.host, now);
             (meter.seen, meter.is_metered, meter.counts) =
                 (now, it.is_metered, meter.counts.plus(it.counts));
-            if it.is_metered {
-                meter.latencies.add(&it.latencies);
-            }
+            meter.latencies.add(&it.latencies);
             if !it.latencies.is_empty() {
                 let recent = self.recent.entry(it.key.0.job).or_insert_with(|| Recent {
                     began: now.checked_sub(it.span).unwrap_or(now),

@@ -30,6 +30,7 @@ use demo_args::DemoCommand;
 pub use ingress_args::{Acme, IngressArgs};
 pub use starling_cli::{CliError, default_data_dir};
 pub use up_args::{LogFormat, Placement, UpArgs};
+pub(crate) use up_command::ExtraArgs;
 
 /// The default TCP port for links between nodes.
 pub(crate) const DEFAULT_PORT: u16 = 4310;
@@ -95,6 +96,15 @@ enum Command {
     Press(HiddenArgs),
     #[command(hide = true, disable_help_flag = true)]
     ReadFile,
+    #[command(hide = true)]
+    ApplyCommit(starling_cli::follow::CommitArgs),
+    /// Read a copy of a node's state
+    #[command(hide = true)]
+    CheckState {
+        file: PathBuf,
+    },
+    #[command(hide = true)]
+    WatchUpgrade(crate::upgrade::WatchArgs),
 }
 
 /// Arguments of an internal command.
@@ -199,9 +209,9 @@ fn print_usage_error(error: &clap::Error) {
 
 fn dispatch(command: Command) -> Result<ExitCode, CliError> {
     match command {
-        Command::Up(mut args) => {
-            let ship_logs = args.ship_logs.take();
-            crate::up::up(args.into_args()?, ship_logs)
+        Command::Up(args) => {
+            let extra = args.extra.clone();
+            crate::up::up(args.into_args()?, extra)
         }
         Command::Service(args) => crate::service::service(&args),
         Command::Config { command: None } => config_file::print(),
@@ -219,6 +229,14 @@ fn dispatch(command: Command) -> Result<ExitCode, CliError> {
         Command::DemoServer => crate::internal_commands::demo_server(),
         Command::Press(hidden) => crate::internal_commands::press(&hidden.args),
         Command::ReadFile => crate::internal_commands::read_file(),
+        Command::ApplyCommit(args) => {
+            starling_http::limit_process(4)?;
+            block_on(starling_cli::follow::apply_commit(args))
+        }
+        Command::CheckState { file } => {
+            crate::upgrade::check_state(&file).map(|()| ExitCode::SUCCESS)
+        }
+        Command::WatchUpgrade(args) => crate::upgrade::watch(&args),
         Command::Completions { shell } => completions(shell),
         Command::ComposeShare(args) => compose_share::share(&args),
         Command::Token(args) => block_on(tokens::token(args)),

@@ -25,10 +25,19 @@ pub(super) struct UpCommand {
     /// Free address of the LAN, which one of the ingress nodes with this setting holds at a time; repeatable
     #[arg(long, value_name = "IP", value_delimiter = ',', value_parser = subnet::floating)]
     ingress_address: Vec<IpAddr>,
+    #[command(flatten)]
+    pub(super) extra: ExtraArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ExtraArgs {
     /// Send the output of this node's tasks to a syslog server (tcp://HOST:PORT or udp://HOST:PORT), or to an
     /// OpenTelemetry collector (OTLP/HTTP with JSON), such as http://localhost:4318
     #[arg(long, value_name = "URL")]
-    pub(super) ship_logs: Option<Receiver>,
+    pub(crate) ship_logs: Option<Receiver>,
+    /// Do not take part in `starling upgrade`
+    #[arg(long)]
+    pub(crate) no_upgrade: bool,
 }
 
 impl UpCommand {

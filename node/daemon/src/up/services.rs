@@ -27,7 +27,7 @@ use starling_ingress::IngressListeners;
 use starling_local::handle::{EventLog, Handle};
 use starling_local::history::History;
 use starling_local::identity::DataDir;
-use starling_local::shipping::{self, Receiver, Shipper};
+use starling_local::shipping::{self, Shipper};
 use starling_local::timeouts::Timeouts;
 use starling_local::traces::Tracer;
 use starling_net::IncomingCall;
@@ -51,7 +51,7 @@ use super::admission::{Admission, Entry};
 use super::machine::{Machine, Network};
 use super::signals::{refused, until_left};
 use super::{Shutdown, failed};
-use crate::cli::{Placement, UpArgs};
+use crate::cli::{ExtraArgs, Placement, UpArgs};
 
 /// Capacity of the driver's queue of volume events.
 const VOLUME_EVENTS: usize = 64;
@@ -62,15 +62,13 @@ const SCRAPED: usize = 64;
 /// Runs a daemon until it shuts down.
 pub(super) async fn run(
     args: &UpArgs,
-    ship_logs: Option<Receiver>,
+    (extra, labels): (ExtraArgs, starling_backend::Labels),
     data: &DataDir,
     mut admission: Admission,
     mut machine: Machine,
     store: Store,
     mut saved: Saved,
 ) -> Result<Shutdown, CliError> {
-    // An upgrade replaces the file, after which its path cannot be read.
-    let exe = std::env::current_exe();
     let timeouts = Timeouts::from_env().map_err(failed)?;
     let addresses = open_addresses(&admission, &mut machine).await?;
     let (engine, first) = restore(args, &mut admission, &mut machine, &store, &mut saved).await?;
@@ -152,7 +150,7 @@ pub(super) async fn run(
         contents: contents.clone(),
         data: VolumeData::new(rules.volumes(), executor.clone()),
     };
-    let shipper = ship_logs.map(|receiver| {
+    let shipper = extra.ship_logs.map(|receiver| {
         let shipper = Shipper::new(shipping::Settings {
             receiver,
             node: me.label().to_owned(),
@@ -165,6 +163,8 @@ pub(super) async fn run(
     let local = NodeService {
         shipper: shipper.clone(),
         keys: Keys::default(),
+        labels,
+        pulled: starling_backend::PulledImages::default(),
         backups: BackupService::open(
             data.path(),
             crate::cli::LOADED_CONFIG.get().cloned().unwrap_or_default(),
@@ -194,6 +194,8 @@ pub(super) async fn run(
             .unwrap_or_default(),
     };
     executor.containers().bring_by(contents.members());
+    let logins: Arc<dyn starling_exec::Logins> = Arc::new(secrets.clone());
+    executor.containers().log_in_by(Arc::downgrade(&logins));
     let stage = Stage::open(contents.clone(), executor.clone(), secrets, &running);
     let (stage, stage_events) = stage.map_err(failed)?;
     stage.catch_up(&engine).await;
@@ -211,6 +213,11 @@ pub(super) async fn run(
         tokio::spawn(check(handle.clone(), executor.clone(), tell)),
         tokio::spawn(watched),
         tokio::spawn(cluster.clone().watch_backlogs()),
+        tokio::spawn(crate::upgrade::follow_log(
+            cluster.clone(),
+            !extra.no_upgrade,
+            timeouts.trial,
+        )),
     ];
     let (audit_log, api) = (audit.clone(), local.api.clone());
     let users = Users::new(
@@ -269,8 +276,8 @@ pub(super) async fn run(
         // The driver did not shut down, so stop the runner that this start may have launched.
         executor.shutdown(Duration::from_secs(1)).await;
     }
-    let is_adopted = match exe {
-        Ok(exe) if handle.restarts() => services::supervisor::can_adopt(&exe).await,
+    let is_adopted = match starling_driver::reload::next_program() {
+        Ok(exe) if handle.restarts() => services::supervisor::can_adopt(exe).await,
         _ => handle.keeps_tasks(),
     };
     proxy.finish(is_adopted).await;
@@ -381,7 +388,7 @@ impl Services {
         (listeners, users, doors): (Listeners, Users, Option<IngressListeners>),
         cluster: Cluster,
         calls: mpsc::Receiver<IncomingCall>,
-        looking: [JoinHandle<()>; 4],
+        looking: [JoinHandle<()>; 5],
     ) -> Self {
         let stop = CancellationToken::new();
         let (local, contents) = (cluster.local.clone(), cluster.contents.clone());
@@ -404,6 +411,7 @@ impl Services {
             tokio::spawn(keep_declared(contents.clone())),
             tokio::spawn(keep_images(contents.clone())),
             tokio::spawn(cluster.clone().schedule_backups(timeouts.notify * 3)),
+            tokio::spawn(cluster.clone().pull_on_schedule()),
             tokio::spawn(serve(cluster.clone(), calls)),
         ];
         let doors = doors.map(|doors| tokio::spawn(doors.serve(cluster.local.for_ingress())));

@@ -32,8 +32,7 @@ pub(super) async fn until_left(
     let mut interrupt = signal(SignalKind::interrupt()).map_err(cannot)?;
     let mut hang_up = signal(SignalKind::hangup()).map_err(cannot)?;
     let mut reload = signal(SignalKind::user_defined2()).map_err(cannot)?;
-    // An upgrade replaces the file, after which its path cannot be read.
-    let exe = std::env::current_exe()?;
+    let exe = starling_driver::reload::installed_program()?;
     let (mut asked, mut keeps_tasks) = (false, false);
     loop {
         tokio::select! {
@@ -49,7 +48,7 @@ pub(super) async fn until_left(
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
             _ = reload.recv() => {
-                if let Err(error) = starling_driver::reload::check(&exe).await {
+                if let Err(error) = starling_driver::reload::check(exe).await {
                     tracing::error!(%error, "reload refused; the previous program and configuration keep running");
                     handle.notes().reload_error = Some(error.to_string());
                     continue;

@@ -30,6 +30,7 @@ mod dynamic_ports;
 mod exec;
 mod failover;
 mod files;
+mod fleet;
 mod frameworks;
 mod gangs;
 mod garbage;

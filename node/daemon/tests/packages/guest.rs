@@ -38,6 +38,11 @@ pub(crate) struct CommandResult {
 impl Lab {
     /// Builds a root file system that contains the package. Returns `None` if there is no package.
     pub(crate) fn open() -> Option<Self> {
+        Self::with_files(|_| {})
+    }
+
+    /// Like [`Self::open`]. `prepare` may change the home directory, which has the package.
+    pub(crate) fn with_files(prepare: impl FnOnce(&Path)) -> Option<Self> {
         let deb = package(".deb")?;
         let variable = |name: &str| {
             let value = std::env::var_os(name).map(PathBuf::from);
@@ -47,6 +52,7 @@ impl Lab {
         let home = directory.path().join("over/home/ann");
         fs::create_dir_all(&home).unwrap();
         fs::copy(&deb, home.join(deb.file_name().unwrap())).unwrap();
+        prepare(&home);
         let programs = directory.path().join("over/usr/local/sbin");
         fs::create_dir_all(&programs).unwrap();
         let agent = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.ci/guest-agent");

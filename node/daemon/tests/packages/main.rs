@@ -2,6 +2,7 @@
 //! `.ci/run` builds the packages and sets the environment variables.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs)]
 
+mod fleet;
 mod guest;
 mod image;
 mod manual;

@@ -67,10 +67,17 @@ pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
     })
 }
 
-/// The content that declarations refer to, each with whether every admin keeps it. Larger files stay on the node that
+/// The content that declarations and an upgrade refer to, each with whether every admin keeps it. Larger files stay on the node that
 /// has them only until their job exists.
 fn declared_content(engine: &Engine) -> BTreeMap<Digest, bool> {
     let (table, mut all) = (engine.declarations(), BTreeMap::new());
+    if let Some((_, upgrade)) = engine
+        .roster()
+        .upgrade()
+        .filter(|_| engine.roster().is_admin(&engine.gossip().me()))
+    {
+        all.extend(upgrade.packages.iter().map(|it| (it.content, true)));
+    }
     for entry in table.entries() {
         match entry {
             Entry::Revision(revision) => all.extend(revision.source.map(|it| (it, true))),
@@ -151,17 +158,27 @@ impl Contents {
 }
 
 /// Copies to this node the recorded images of the services and schedules that it owns. An image that no registry has
-/// would otherwise be lost with the node that built it, and its job could not fail over.
+/// would otherwise be lost with the node that built it, and its job could not fail over. Also evicts unused images.
 pub fn keep_images(contents: Contents) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         // The time of each job's next attempt; none after a success.
         let mut attempts: BTreeMap<JobId, Option<Instant>> = BTreeMap::new();
+        let mut next_eviction = Instant::now();
         let mut pace = contents.shared.handle.pace();
         loop {
             pace.next(POLL_INTERVAL, false).await;
             let Ok(jobs) = contents.shared.handle.read(with_recorded_images).await else {
                 continue;
             };
+            if next_eviction <= Instant::now() {
+                next_eviction = Instant::now() + starling_exec::EVICTION_INTERVAL;
+                let ids = jobs
+                    .values()
+                    .flat_map(|it| it.containers())
+                    .flat_map(|it| &it.resolved.ids);
+                let needed = ids.map(|it| it.id.clone()).collect();
+                contents.containers().evict_images(needed).await;
+            }
             attempts.retain(|job, at| {
                 jobs.contains_key(job) && at.is_none_or(|at| at > Instant::now())
             });

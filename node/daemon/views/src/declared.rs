@@ -100,6 +100,7 @@ pub fn history(engine: &Engine, project: &str) -> Result<Vec<RevisionView>, ApiE
         (view.revision, view.at_ms, view.restores) =
             (number, revision.stamp.at.as_millis(), revision.restores);
         view.author.clone_from(&revision.author);
+        view.commit.clone_from(&revision.commit);
         (view.result, view.reason) = match table.verdict(revision) {
             Verdict::Applied => (DeclaredState::Applied, None),
             Verdict::Failed(reason) => (DeclaredState::Failed, Some(reason)),

@@ -28,6 +28,10 @@ pub struct NodeFindings {
     pub host_without_key: Option<String>,
     /// For each certificate with a DNS challenge: the version of its request, whether it is valid here, and its state.
     pub certificates: Vec<(SecretVersion, bool, CertificateView)>,
+    /// The state of the repositories that the node polls.
+    pub follows: Vec<starling_api::fleet::FollowView>,
+    /// The reason for the node's state in an upgrade.
+    pub upgrade: Option<String>,
     /// The first published host of each job that the node acts for.
     pub published: Vec<(JobId, String)>,
     /// The floating addresses that the node could hold. Those of the jobs that it acts for are also listed as unready.

@@ -7,9 +7,11 @@ use starling_api::{Difference, JobRequest};
 use starling_request::confidential::{HIDDEN, hide_values};
 use starling_request::{request_from_spec, spec_from_request};
 
-/// A request as the cluster reports it.
+/// A request as the cluster reports it, without the update settings among its constraints.
 pub(super) fn normalized(request: &JobRequest) -> Option<JobRequest> {
-    Some(request_from_spec(&spec_from_request(request.clone()).ok()?))
+    let mut spec = spec_from_request(request.clone()).ok()?;
+    spec.set_update_options(None);
+    Some(request_from_spec(&spec))
 }
 
 /// The differences within these fields, without confidential values.

@@ -23,6 +23,7 @@ pub(crate) enum Key {
     Revision(String, Stamp),
     Definition(StaticHash),
     Orders(JobId),
+    Follow(String),
 }
 
 impl Row for Entry {
@@ -40,6 +41,7 @@ impl Row for Entry {
             Self::Revision(it) => Key::Revision(it.project.clone(), it.stamp),
             Self::Definition(hash, _) => Key::Definition(*hash),
             Self::Orders(it) => Key::Orders(it.service),
+            Self::Follow(it) => Key::Follow(it.project.clone()),
         }
     }
 
@@ -64,6 +66,7 @@ impl Row for Entry {
                     .cloned(),
             })),
             (Self::Revision(a), Self::Revision(b)) => Self::Revision(Arc::clone(a.max(b))),
+            (Self::Follow(a), Self::Follow(b)) => Self::Follow(Arc::clone(a.max(b))),
             (Self::Orders(a), Self::Orders(b)) => Self::Orders(Orders {
                 service: a.service,
                 stopped: a.stopped.max(b.stopped),
@@ -105,7 +108,9 @@ pub(super) fn references(entry: &Entry) -> Vec<StaticHash> {
             .chain([it.definition.value])
             .collect(),
         Entry::Revision(it) => it.services.iter().map(|it| it.0).collect(),
-        Entry::Project(_) | Entry::Definition(..) | Entry::Orders(_) => Vec::new(),
+        Entry::Project(_) | Entry::Definition(..) | Entry::Orders(_) | Entry::Follow(_) => {
+            Vec::new()
+        }
     }
 }
 
@@ -114,6 +119,7 @@ pub(super) fn bucket(entry: &Entry) -> usize {
     let (project, name) = match entry {
         Entry::Project(it) => (&it.name, ""),
         Entry::Revision(it) => (&it.project, ""),
+        Entry::Follow(it) => (&it.project, ""),
         Entry::Service(it) => (&it.name.0, &*it.name.1),
         Entry::Definition(_, spec) => (&spec.project, &*spec.name),
         Entry::Orders(it) => return (it.service.0 % BUCKETS as u64) as usize,

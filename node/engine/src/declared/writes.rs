@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_wire::declared::{
-    Entry, Name, Project, Register, Revision, Service, Stamp, Verb, Verdict,
+    Entry, Follow, Name, Project, Register, Repository, Revision, Service, Stamp, Verb, Verdict,
 };
 use starling_wire::{Digest, JobSpec, NodeId, SpecError, Time};
 
@@ -26,6 +26,8 @@ pub enum Change {
     Down(String),
     /// Changes one declared service.
     Edit(Name, Edit),
+    /// Keeps a project equal to a repository, or ends that.
+    Follow(String, Option<Repository>),
 }
 
 /// Services and schedules of one project that should run.
@@ -48,6 +50,9 @@ pub struct Provenance {
     pub source: Option<Digest>,
     /// The revision that a rollback returns to. It supplies the counts.
     pub restores: Option<u32>,
+    /// The commit of a followed repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
 }
 
 /// New values for some registers of a service.
@@ -201,6 +206,7 @@ impl<'a> Writer<'a> {
             author,
             source,
             restores,
+            commit,
         }) = apply.provenance
         else {
             return Ok(());
@@ -209,7 +215,9 @@ impl<'a> Writer<'a> {
         let last = table.revisions(project).last();
         // A script that applies the same file regularly must not displace the history.
         if last.is_some_and(|(_, it)| {
-            (it.source, &it.services) == (source, &services) && it.verdict <= Verdict::Applied
+            (it.source, &it.services) == (source, &services)
+                && it.commit.is_some() >= commit.is_some()
+                && it.verdict <= Verdict::Applied
         }) {
             return Ok(());
         }
@@ -222,6 +230,7 @@ impl<'a> Writer<'a> {
             source,
             restores,
             services,
+            commit,
         })));
         Ok(())
     }
@@ -237,6 +246,20 @@ impl<'a> Writer<'a> {
                 })));
             }
         }
+    }
+
+    pub(crate) fn follow(
+        &mut self,
+        project: String,
+        repository: Option<Repository>,
+    ) -> Result<(), SpecError> {
+        self.table.check_space(1)?;
+        self.rows.push(Entry::Follow(Arc::new(Follow {
+            project,
+            stamp: self.stamp,
+            repository,
+        })));
+        Ok(())
     }
 
     pub(crate) fn down(&mut self, name: String) -> Result<(), SpecError> {
@@ -287,6 +310,7 @@ impl Declarations {
         let revisions = self.revisions(project).map(|it| it.1.stamp.at);
         services
             .chain(revisions)
+            .chain(self.last_follow(project).map(|it| it.stamp.at))
             .chain(self.project(project).map(|it| it.down.stamp.at))
             .max()
             .unwrap_or_default()

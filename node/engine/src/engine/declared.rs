@@ -35,6 +35,12 @@ pub enum Step {
     SetAddresses(RequestId, String, Vec<IpRange>),
     /// Stores a job of a backup as succeeded, without running it. It is answered like a submit.
     RecordSuccess(RequestId, Box<JobSpec>),
+    /// Promotes the current stage of an update, or all its stages. It is answered by [`Effect::Reply`].
+    Promote {
+        request: RequestId,
+        job: JobId,
+        all: bool,
+    },
 }
 
 #[doc(hidden)]
@@ -74,6 +80,11 @@ impl Engine {
                 fx.after.push(Effect::Reply { request, reply });
                 None
             }
+            Step::Promote { request, job, all } => {
+                let reply = owner.promote(job, all, &mut ctx);
+                fx.after.push(Effect::Reply { request, reply });
+                None
+            }
             Step::Fetched(job, result) => {
                 host.end_fetch(job, result, &mut ctx);
                 None
@@ -82,6 +93,11 @@ impl Engine {
         fx.now
             .extend(reply.map(|(request, reply)| Effect::Reply { request, reply }));
         self.drain_loopback(now, fx);
+    }
+
+    /// Whether this version can read all of a stored state.
+    pub fn can_restore(saved: &crate::Saved) -> Result<(), crate::SavedError> {
+        saved.stock().and_then(|_| saved.read().map(drop))
     }
 
     pub const fn declarations(&self) -> &Declarations {

@@ -190,7 +190,7 @@ impl<'a> Screen<'a> {
             // Every node has service proxies, and can cause the same with real requests.
             SizingMessage::Traffic(_) | SizingMessage::Wake(_) => true,
             // The host compares the sender with the task's owner.
-            SizingMessage::Resize { .. } => true,
+            SizingMessage::Resize { .. } | SizingMessage::Measure(_) => true,
             // The host cannot verify a job of which it has no task.
             SizingMessage::Reserve(..) | SizingMessage::Waking(_) => false,
             SizingMessage::Usage { job, items, .. } => {

@@ -71,6 +71,7 @@ impl Engine {
             SizingMessage::Settings(job, sizing) => host.on_settings(job, &sizing, &mut ctx),
             SizingMessage::Reserve(class, size) => host.on_reserve(class, size, &mut ctx),
             SizingMessage::Waking(class) => host.on_waking(class, ctx.now),
+            SizingMessage::Measure(job) => host.on_measure(from, job, &mut ctx),
             SizingMessage::Wake(job) => owner.wake(job, &mut ctx),
         }
     }

@@ -394,15 +394,31 @@ impl Host {
         self.jobs.set_spec(job, Arc::new(spec));
     }
 
+    /// The owner compares the versions of a staged update.
+    pub(crate) fn on_measure(&mut self, from: NodeId, job: JobId, ctx: &mut Ctx<'_>) {
+        let own = self
+            .held
+            .open()
+            .filter(|(task, held)| task.job == job && held.owner() == from);
+        self.send_usage(own.map(|it| *it.0).collect(), ctx);
+    }
+
     /// Reports the sized ones of these tasks to their owners.
     pub(super) fn report_usage(
         &mut self,
         tasks: impl IntoIterator<Item = TaskId>,
         ctx: &mut Ctx<'_>,
     ) {
+        let sized = tasks
+            .into_iter()
+            .filter(|task| self.sized_spec(*task).is_some());
+        self.send_usage(sized.collect(), ctx);
+    }
+
+    fn send_usage(&mut self, tasks: Vec<TaskId>, ctx: &mut Ctx<'_>) {
         let mut batches: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for task in tasks {
-            let Some(spec) = self.sized_spec(task) else {
+            let Some(spec) = self.jobs.spec(&task.job).cloned() else {
                 continue;
             };
             let spare = self.spare_for(task, ctx).cpu;

@@ -128,12 +128,13 @@ impl Job {
     pub(crate) fn sizing_replica(&self) -> Option<Box<SizingReplica>> {
         let sizing = &self.spec.sizing;
         let has_spares = self.len() > self.wanted().max(self.spec.count);
-        (!sizing.is_default() || has_spares).then(|| {
+        (!sizing.is_default() || has_spares || !self.staging.is_none()).then(|| {
             Box::new(SizingReplica {
                 settings: sizing.changed.map(|_| sizing.clone()),
                 slots: self.len(),
                 calibration: self.sizes.calibration,
                 moves: Vec::new(),
+                staging: self.staging,
             })
         })
     }
@@ -142,6 +143,7 @@ impl Job {
     pub(crate) fn restore_sizing(&mut self, replica: Option<&SizingReplica>) {
         if let Some(replica) = replica {
             self.sizes.calibration = replica.calibration;
+            self.staging = replica.staging;
             self.add_slots(replica.slots);
         }
     }

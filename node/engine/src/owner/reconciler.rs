@@ -161,7 +161,7 @@ impl Reconciler {
                 Entry::Service(it) => drop(self.due.insert(it.name.clone())),
                 Entry::Definition(_, spec) => drop(self.due.insert(name_of(spec))),
                 Entry::Orders(_) => self.has_new_orders = true,
-                Entry::Revision(_) => {}
+                Entry::Revision(_) | Entry::Follow(_) => {}
             }
         }
         changed

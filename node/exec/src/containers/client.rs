@@ -98,6 +98,17 @@ impl RuntimeClient {
         })
     }
 
+    /// Whether less than a tenth of the runtime's disk is available, and less than 10 GiB.
+    pub(super) fn is_short_of_space(&self) -> bool {
+        let disk = self
+            .root
+            .as_deref()
+            .and_then(|it| rustix::fs::statvfs(it).ok());
+        disk.is_some_and(|it| {
+            it.f_bavail < it.f_blocks / 10 && it.f_bavail.saturating_mul(it.f_frsize) < 10 << 30
+        })
+    }
+
     /// Free bytes on the runtime's disk, or `None` if they cannot be determined from this process.
     pub(super) fn free_space(&self) -> Option<u64> {
         let disk = rustix::fs::statvfs(self.root.as_deref()?).ok()?;

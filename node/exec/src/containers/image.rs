@@ -1,7 +1,7 @@
 //! Fetches images and checks their platform.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bollard::errors::Error;
@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::client::{RuntimeClient, StartError, is_missing};
 use super::image_cache::ImagePin;
+use super::registries::Login;
 use super::{Shared, lock, pinned, registries};
 
 /// Maximum time without progress during a pull.
@@ -121,7 +122,7 @@ async fn by_name(
     task: TaskId,
 ) -> Result<ImageInspect, StartError> {
     if policy == Pull::Always {
-        pull(shared, client, name).await?;
+        pull(shared, client, name, task).await?;
     }
     let mut image = find(client, name).await?;
     if image.is_none() && policy == Pull::Missing {
@@ -211,7 +212,7 @@ async fn fetch(
             }
         }
     }
-    let pulled = pull(shared, client, name).await;
+    let pulled = pull(shared, client, name, task).await;
     pulled.map_err(|error| match (error, why) {
         (StartError::Refused(text), Some(why)) => StartError::Refused(format!(
             "cannot fetch image {name} from another node: {why}; {text}"
@@ -224,12 +225,35 @@ pub(super) async fn pull(
     shared: &Shared,
     client: &RuntimeClient,
     name: &str,
+    task: TaskId,
+) -> Result<(), StartError> {
+    let login = match shared.logins.get().and_then(Weak::upgrade) {
+        Some(logins) => logins.login(name, task.job).await,
+        None => None,
+    };
+    pull_with(shared, client, name, login, Layers::Download).await
+}
+
+/// The action when a pull needs a layer that the runtime lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Layers {
+    Download,
+    /// The pull ends without an image.
+    Cancel,
+}
+
+pub(super) async fn pull_with(
+    shared: &Shared,
+    client: &RuntimeClient,
+    name: &str,
+    login: Option<Login>,
+    layers: Layers,
 ) -> Result<(), StartError> {
     let _permit = shared.pulls.acquire().await;
     let what = format!("cannot pull image {name}: ");
     let failed = |reason: String| Err(StartError::Refused(format!("{what}{reason}")));
     tracing::info!(image = %name, "pulling image");
-    let credentials = registries::credentials(shared.docker_config.as_deref(), name).await;
+    let credentials = registries::choose(shared.docker_config.as_deref(), name, login).await;
     let credentials = match credentials {
         Ok(credentials) => credentials,
         Err(problem) => return failed(problem),
@@ -253,6 +277,9 @@ pub(super) async fn pull(
             Ok(Some(Ok(step))) => {
                 if let Some(problem) = step.error_detail.and_then(|error| error.message) {
                     return failed(problem);
+                }
+                if layers == Layers::Cancel && step.status.as_deref() == Some("Pulling fs layer") {
+                    return Ok(());
                 }
             }
         }

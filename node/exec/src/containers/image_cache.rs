@@ -1,7 +1,7 @@
 //! LRU cache of the images that this node pulled for its tasks. Images that are in use, or were added by anyone else,
 //! are never evicted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -37,6 +37,8 @@ pub(super) struct ImageCache {
     rows: Mutex<BTreeMap<String, Row>>,
     /// Reference counts of images from which a container is about to be created.
     pinned: Mutex<BTreeMap<String, u32>>,
+    /// The IDs of images that this node keeps for its jobs, although no container may use them.
+    needed: Mutex<BTreeSet<String>>,
     /// Locked while an image is removed.
     removing: tokio::sync::Mutex<()>,
 }
@@ -78,6 +80,7 @@ impl ImageCache {
             max_bytes,
             rows: Mutex::new(rows),
             pinned: Mutex::default(),
+            needed: Mutex::default(),
             removing: tokio::sync::Mutex::default(),
         }
     }
@@ -138,30 +141,32 @@ impl ImageCache {
         }
     }
 
-    /// The images to evict to get within the size limit, least recently used first.
-    fn eviction_candidates(&self) -> Vec<(String, Row)> {
-        let rows = lock(&self.rows);
-        let mut total: u64 = rows.values().map(|row| row.bytes).sum();
-        let mut by_age: Vec<_> = rows.iter().collect();
-        by_age.sort_by_key(|(name, row)| (row.used, *name));
-        let pinned = lock(&self.pinned);
-        let mut eviction_candidates = Vec::new();
-        for (name, row) in by_age {
-            if total <= self.max_bytes {
-                break;
-            }
-            if !pinned.contains_key(name) {
-                total -= row.bytes;
-                eviction_candidates.push((name.clone(), row.clone()));
-            }
-        }
-        eviction_candidates
+    pub(super) fn set_needed(&self, ids: BTreeSet<String>) {
+        *lock(&self.needed) = ids;
     }
 
-    /// Evicts unused images that exceed the size limit.
+    /// The images that may be evicted, least recently used first.
+    fn eviction_candidates(&self) -> Vec<(String, Row)> {
+        let mut by_age = Vec::from_iter(lock(&self.rows).clone());
+        by_age.sort_by_key(|(_, row)| row.used);
+        let (pinned, needed) = (lock(&self.pinned), lock(&self.needed));
+        by_age.retain(|(name, row)| {
+            !pinned.contains_key(name) && !pinned.contains_key(&row.id) && !needed.contains(&row.id)
+        });
+        by_age
+    }
+
+    fn is_too_large(&self) -> bool {
+        lock(&self.rows).values().map(|row| row.bytes).sum::<u64>() > self.max_bytes
+    }
+
+    /// Evicts unused images while they exceed the size limit, or the runtime's disk is nearly full.
     pub(super) async fn trim(&self, client: &RuntimeClient) {
         let mut changed = false;
         for (name, row) in self.eviction_candidates() {
+            if !self.is_too_large() && !client.is_short_of_space() {
+                break;
+            }
             let _removing = self.removing.lock().await;
             if lock(&self.pinned).contains_key(&name) {
                 continue;
@@ -220,15 +225,17 @@ mod tests {
             let eviction_candidates = image_cache.eviction_candidates().into_iter();
             eviction_candidates.map(|(name, _)| name).collect()
         };
-        assert_eq!(names(&image_cache), ["a:1", "b:1"]);
+        assert_eq!(names(&image_cache), ["a:1", "b:1", "c:1"]);
         let pin = image_cache.pin("a:1").await;
         assert_eq!(names(&image_cache), ["b:1", "c:1"]);
         drop(pin);
         // `a:1` is now the most recently used image.
-        assert_eq!(names(&image_cache), ["b:1", "c:1"]);
+        assert_eq!(names(&image_cache), ["b:1", "c:1", "a:1"]);
         image_cache.save();
         let again = ImageCache::open(dir.path(), 200);
         assert_eq!(*lock(&again.rows), *lock(&image_cache.rows));
+        assert!(image_cache.is_too_large() && !again.is_too_large());
+        again.set_needed(["sha256:1".to_owned()].into());
         assert!(names(&again).is_empty());
     }
 

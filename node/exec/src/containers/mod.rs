@@ -22,6 +22,7 @@ mod image_cache;
 mod inside;
 pub(crate) mod isolated;
 mod labels;
+mod latest;
 pub(crate) mod leases;
 #[cfg(test)]
 mod mock;
@@ -79,9 +80,11 @@ use worker::Worker;
 
 pub use identity::{HostIdentity, identify};
 pub use image::{image_runs, processors_for};
+pub use latest::{EVICTION_INTERVAL, Latest, Lookup, LookupError};
 pub use mounts::share_with_group;
 pub use networks::shared_networks;
 pub use pinned::{ImageDetails, PrefetchError};
+pub use registries::{Login, Logins};
 pub use resolvers::{Resolvers, SharedNetwork};
 pub use secrets::secret_variable;
 pub use sockets::Sockets;
@@ -158,6 +161,8 @@ struct Shared {
     pulls: Semaphore,
     docker_config: Option<PathBuf>,
     fetches: Fetches,
+    pauses: latest::Pauses,
+    logins: OnceLock<std::sync::Weak<dyn Logins>>,
     image_cache: ImageCache,
     slots: Slots,
     /// Fetches missing images from other nodes.
@@ -228,6 +233,8 @@ impl Containers {
             pulls: Semaphore::new(MAX_CONCURRENT_PULLS),
             docker_config: config.docker_config,
             fetches: Fetches::default(),
+            pauses: latest::Pauses::default(),
+            logins: OnceLock::new(),
             image_cache: ImageCache::open(&logs.dir, config.image_cache),
             slots: Slots::open(&logs.dir)?,
             source: OnceLock::new(),

@@ -119,7 +119,7 @@ pub(super) fn declared_volumes(image: &ImageInspect) -> Vec<String> {
 }
 
 /// Hash of everything in an image that affects its containers. Jobs store it, so the input must never change.
-fn fingerprint(image: &ImageInspect) -> String {
+pub(super) fn fingerprint(image: &ImageInspect) -> String {
     let config = image.config.clone().unwrap_or_default();
     let health = config.healthcheck.unwrap_or_default();
     let timing = [
@@ -201,7 +201,7 @@ pub(super) async fn fetch(
             digest => Some(digest),
         };
         if let Some(reference) = reference {
-            match pull(shared, client, reference).await {
+            match pull(shared, client, reference, task).await {
                 Ok(()) => found = locate(client, name, wanted).await?,
                 Err(StartError::Refused(problem)) => problems.push(problem),
                 Err(silence) => return Err(silence),
@@ -218,7 +218,9 @@ pub(super) async fn fetch(
             problems.join("; ")
         )));
     };
-    let is_tagged = reference == name || tag(shared, client, name, &reference).await?;
+    // After a pull, the tag stays with the earlier image, which a version without a recorded ID needs for a rollback.
+    let is_tagged = reference == name
+        || (!wanted.node.is_empty() && tag(shared, client, name, &reference).await?);
     let key = if is_tagged { name } else { &reference };
     shared.image_cache.record(key, &image);
     shared.image_cache.trim(client).await;

@@ -1,5 +1,5 @@
 //! Credentials for private registries. A runtime is never logged in, so each pull request carries credentials. They are
-//! read from the files of `docker login` for every pull. The crate `docker_credential` reads the same files, but has no
+//! a secret of the project, or are read from the files of `docker login` for every pull. The crate `docker_credential` reads the same files, but has no
 //! timeout for credential helpers.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use bollard::auth::DockerCredentials;
 use data_encoding::BASE64;
+use futures::future::BoxFuture;
 use serde::Deserialize;
+use starling_wire::JobId;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -20,6 +22,33 @@ const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 const TOKEN_USER: &str = "<token>";
 /// Maximum run time of a credential helper.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A user name and a password.
+pub type Login = (String, String);
+
+/// The credentials that projects store as secrets.
+pub trait Logins: Send + Sync {
+    /// Those for an image of a job that is placed on this node.
+    fn login<'a>(&'a self, image: &'a str, job: JobId) -> BoxFuture<'a, Option<Login>>;
+}
+
+impl std::fmt::Debug for dyn Logins {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Logins")
+    }
+}
+
+/// The credentials of `login`, or else those of this node.
+pub(super) async fn choose(
+    named: Option<&Path>,
+    image: &str,
+    login: Option<Login>,
+) -> Result<Option<DockerCredentials>, String> {
+    match login {
+        Some((user, password)) => Ok(Some(of(registry(image), &user, &password, ""))),
+        None => credentials(named, image).await,
+    }
+}
 
 /// The relevant fields of the Docker CLI's `config.json`.
 #[derive(Debug, Default, Deserialize)]
@@ -65,7 +94,7 @@ fn config_dir(named: Option<&Path>) -> Option<PathBuf> {
 
 /// The credentials for an image's registry, or `None` if this node is not logged in there. The error is a message for
 /// users.
-pub(super) async fn credentials(
+async fn credentials(
     named: Option<&Path>,
     image: &str,
 ) -> Result<Option<DockerCredentials>, String> {
@@ -95,12 +124,8 @@ pub(super) async fn credentials(
 }
 
 /// The registry of an image, as `docker login` writes it.
-fn registry(image: &str) -> &str {
-    match image.split_once('/') {
-        Some(("docker.io" | "index.docker.io", _)) | None => DOCKER_HUB,
-        Some((first, _)) if first.contains(['.', ':']) || first == "localhost" => first,
-        Some(_) => DOCKER_HUB,
-    }
+pub(super) fn registry(image: &str) -> &str {
+    starling_wire::registry_host(image).unwrap_or(DOCKER_HUB)
 }
 
 /// A registry's host name. Older Docker versions stored full URLs.

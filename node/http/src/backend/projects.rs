@@ -22,6 +22,7 @@ pub struct ProjectChange {
     pub merges: Option<u64>,
     /// The revision from which the jobs are. They have their images already.
     pub restores: Option<u32>,
+    pub commit: Option<String>,
 }
 
 /// A project, and a host that it publishes.

@@ -67,8 +67,13 @@ async fn declare(
     LargeBody(request, _memory): LargeBody<Declaration>,
 ) -> Reply<Json<DeclaredProject>> {
     let backend = projects(&app, &project)?;
+    let is_commit = |it: &String| it.len() <= 64 && it.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if request.commit.as_ref().is_some_and(|it| !is_commit(it)) {
+        return Err(ApiError::invalid("commit", "it is not a commit ID", "omit it").into());
+    }
     let mut change = ProjectChange {
         project,
+        commit: request.commit,
         keep_images: request.keep_images,
         stop: request.stop,
         prune: request.prune,

@@ -14,6 +14,7 @@ pub(crate) mod declared;
 pub(crate) mod deploy;
 pub(crate) mod events;
 pub(crate) mod faults;
+pub(crate) mod fleet;
 pub(crate) mod jobs;
 pub(crate) mod lifecycle;
 pub(crate) mod members;

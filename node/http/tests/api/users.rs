@@ -175,6 +175,7 @@ async fn a_deployer_cannot_use_the_objects_of_another_project() {
         "/exec/",
         "/secrets/",
         "/check",
+        "/images/",
         "/plan",
         "/apply",
     ];

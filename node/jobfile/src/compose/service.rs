@@ -295,6 +295,12 @@ fn field(
                 job.add_address(text);
             }
         }
+        "x-update" => {
+            let keys = serde_json::from_value(json(node));
+            job.add_update_keys(
+                keys.map_err(|error| Fault::new(node.line, format!("`x-update`: {error}")))?,
+            );
+        }
         "x-publish" => {
             for text in texts(node)? {
                 let published = text.parse::<starling_spec::Publish>();

@@ -20,6 +20,7 @@ mod roles;
 mod run;
 mod safety;
 mod shrink;
+mod stages;
 
 pub(super) use features::feature_names;
 pub use plan::{Plan, PlanError};

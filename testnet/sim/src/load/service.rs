@@ -103,6 +103,8 @@ struct Replica {
     speed: f64,
     /// One bit for each ingress that sends requests to it.
     reached_by: u64,
+    /// Whether every response is a server error, whatever the [`App`] says.
+    is_broken: bool,
     now: f64,
     /// The requests that need CPU.
     queue: VecDeque<Request>,
@@ -161,7 +163,8 @@ impl Replica {
             } else if answer > to {
                 return;
             } else if let Some((_, request)) = self.waiting.pop_front() {
-                let is_error = app.is_broken && self.now - request.sent <= app.slow_after;
+                let is_error =
+                    (app.is_broken || self.is_broken) && self.now - request.sent <= app.slow_after;
                 self.traffic(request.ingress).0.errors += u64::from(is_error);
                 self.finish(request, Some(app.slow_after), minutes);
             }
@@ -244,12 +247,19 @@ impl Service {
             cores,
             speed,
             reached_by,
+            is_broken: false,
             now: self.now,
             queue: VecDeque::new(),
             waiting: VecDeque::new(),
             cpu: 0.0,
             traffic: Vec::new(),
         });
+    }
+
+    pub(crate) fn break_replica(&mut self, key: usize) {
+        self.replica_mut(key)
+            .into_iter()
+            .for_each(|it| it.is_broken = true);
     }
 
     /// Removes a replica when its open requests have finished. It gets no new ones.

@@ -14,6 +14,10 @@ use super::world::World;
 #[doc(hidden)]
 pub const UNFETCHABLE: &str = "SIM_UNFETCHABLE";
 
+/// With this variable, the tasks of a workload answer every request with a server error.
+#[doc(hidden)]
+pub const BROKEN: &str = "SIM_BROKEN";
+
 impl World {
     /// Like [`World::command`], for a change of declarations.
     #[doc(hidden)]

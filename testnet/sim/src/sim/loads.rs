@@ -484,6 +484,9 @@ impl World {
                     instance.speed,
                     instance.reached_by & !avoided_by,
                 );
+                if runs.spec.env.contains_key(super::BROKEN) {
+                    load.service.break_replica(instance.key);
+                }
             }
         }
     }

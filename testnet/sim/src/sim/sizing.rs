@@ -5,10 +5,10 @@
 //!    to resize it.
 //! 3. Missing data is not zero load: a service neither loses tasks nor sleeps while a task or an ingress is silent.
 //! 4. An outdated request resizes nothing, a host knows the real size of its tasks, and no request is counted twice.
-//! 5. Under constant load the count settles. Jobs without sizing settings cause no sizing messages but the counts
-//!    of their requests.
+//! 5. Under constant load the count settles. Jobs without sizing settings or stages cause no sizing messages but the
+//!    counts of their requests.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use starling_engine::declared::Change;
@@ -41,6 +41,8 @@ const EARLY_SLEEP: Duration = Duration::from_secs(10);
 pub(super) struct SizingAudit {
     /// All settings that users have specified, by job name. A pinned count is a range of one value.
     specified: BTreeMap<String, Vec<Sizing>>,
+    /// The jobs whose requests were measured for a staged update.
+    measured: BTreeSet<JobId>,
     last_command: Time,
     /// The last change of a load, a speed or the network, or the last command.
     last_disturbance: Time,
@@ -145,7 +147,7 @@ impl World {
                     all.push(pinned);
                 }
             }
-            Change::Down(_) => {}
+            Change::Down(_) | Change::Follow(..) => {}
         }
         self.sizing.last_command = self.now;
         self.audit_disturbance();
@@ -212,12 +214,29 @@ impl World {
         let problem = match sizing_message(frame) {
             None => return,
             Some(SizingMessage::Traffic(all)) if all.iter().all(|it| it.counts.arrived > 0) => None,
+            Some(SizingMessage::Measure(job)) => {
+                self.sizing.measured.insert(job);
+                let mut jobs = self
+                    .machines
+                    .at(from)
+                    .engine
+                    .iter()
+                    .flat_map(|it| it.jobs());
+                let is_staged = jobs.any(|it| {
+                    it.spec.stages().is_some() && (it.id == job || it.spec.replaces == Some(job))
+                });
+                (!is_staged).then(|| format!("measured {job}, which is in no staged update"))
+            }
+            Some(SizingMessage::Usage { job, items, .. })
+                if !self.sizing.specified.is_empty() || self.sizing.measured.contains(&job) =>
+            {
+                items
+                    .iter()
+                    .find_map(|item| self.false_usage(from, job, item))
+            }
             Some(message) if self.sizing.specified.is_empty() => Some(format!(
                 "sent {message:?}, although no job has sizing settings"
             )),
-            Some(SizingMessage::Usage { job, items, .. }) => items
-                .iter()
-                .find_map(|item| self.false_usage(from, job, item)),
             Some(_) => None,
         };
         self.report(from, problem);
@@ -229,7 +248,7 @@ impl World {
             index: item.index,
         };
         let runs = self.machines.at(at).placed(task, item.epoch)?;
-        if runs.spec.sizing.is_default() {
+        if runs.spec.sizing.is_default() && !self.sizing.measured.contains(&job) {
             return Some(format!(
                 "reported the usage of {task}, which has no sizing settings"
             ));

@@ -2,6 +2,7 @@
 
 mod anonymous_volumes;
 mod partitions;
+mod stages;
 mod timers;
 
 use std::time::Duration;

@@ -76,6 +76,7 @@ pub(crate) fn messages() -> [(&'static str, JobMessage); 13] {
             current: Some(current),
         })),
         Entry::Revision(Arc::new(Revision {
+            commit: None,
             project: "home".into(),
             stamp,
             verdict: Verdict::Failed("late".into()),

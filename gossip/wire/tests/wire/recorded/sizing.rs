@@ -55,6 +55,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         delay: 1_500,
     };
     let replica = SizingReplica {
+        staging: starling_wire::sizing::Staging::default(),
         settings: Some(sizing(PerformanceTarget::Rate(500_000))),
         slots: 5,
         calibration: Calibration {
@@ -105,6 +106,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
             M::Settings(job, sizing(PerformanceTarget::Finish(7_200_000))),
         ),
         ("wake", M::Wake(job)),
+        ("measure", M::Measure(job)),
         ("waking", M::Waking(starling_placement::ClassId(7))),
         ("reserve", M::Reserve(starling_placement::ClassId(7), size)),
         (

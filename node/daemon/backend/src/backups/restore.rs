@@ -486,7 +486,7 @@ impl Restore<'_> {
         let provenance = Some(Provenance {
             author: author.to_owned(),
             source,
-            restores: None,
+            ..Provenance::default()
         });
         let specs = jobs.iter().map(|it| it.spec.0.clone()).collect();
         self.cluster

@@ -22,6 +22,7 @@ mod names;
 mod pods;
 mod private_runtime;
 mod refusing;
+mod registry;
 mod restarting;
 pub(crate) mod running;
 pub(crate) mod runtime;

@@ -60,6 +60,8 @@ fn rule(request: &PeerRequest) -> Rule {
             Rule::Admin("read the logs of other nodes")
         }
         Peer::Drain { .. } | Peer::Leave => Rule::Admin("drain other nodes"),
+        Peer::Promote(..) | Peer::LatestImage(_) => Rule::Admin("update jobs"),
+        Peer::Label(_) => Rule::Admin("change labels"),
         Peer::Audit(_) => Rule::Admin("read the audit log"),
         Peer::Backlog(..) => Rule::Admin("read a backlog on another node"),
         Peer::RemoveJob(_) => Rule::Admin("remove jobs"),

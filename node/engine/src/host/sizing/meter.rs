@@ -312,7 +312,10 @@ impl UsageMeter {
             cpu_ms: u64::try_from(last.usage.cpu.as_millis()).unwrap_or(u64::MAX),
             progress: last.progress,
             io_bytes: last.usage.io_bytes,
-            counts: last.counts,
+            // A task without sizing settings has no readings.
+            counts: self
+                .last
+                .map_or_else(|| self.inflow.counts(now), |it| it.counts),
             latencies: std::mem::take(&mut self.inflow.latencies),
             sources: self.inflow.fresh(now).map(|(node, _)| *node).collect(),
             forecast: controller

@@ -310,6 +310,9 @@ impl Owner {
         {
             spec.forget_finished_steps();
         }
+        if service.definition.verb == Verb::Rollback {
+            spec.skip_stages();
+        }
         self.make_space(&spec, ctx)?;
         let is_ordered = replaces.is_some() && service.definition.verb == Verb::Apply;
         let version = Version {

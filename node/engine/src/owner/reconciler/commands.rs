@@ -91,6 +91,23 @@ impl Owner {
                 writer.down(project)?;
                 self.write_rows(writer.rows, ctx)
             }
+            Change::Follow(project, repository) => {
+                check_storage(ctx)?;
+                let members = ctx
+                    .gossip
+                    .members()
+                    .filter(|it| it.state != starling_gossip::MemberState::Left);
+                let mut older = members
+                    .filter_map(|it| it.fixed)
+                    .filter(|it| !crate::versions::knows_v16(it));
+                if let Some(node) = older.next().filter(|_| repository.is_some()) {
+                    let problem = format!("the node {} runs a version without `follow`", node.name);
+                    Err(SpecError::new("project", problem, "upgrade or remove it"))?;
+                }
+                let mut writer = self.writer(&project, ctx);
+                writer.follow(project, repository)?;
+                self.write_rows(writer.rows, ctx)
+            }
             Change::Edit(name, _) if self.declarations().service(&name).is_none() => {
                 return Err(SpecError::new(
                     "job",

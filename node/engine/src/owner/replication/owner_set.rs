@@ -21,6 +21,7 @@ use crate::owner::{Owner, zones};
 use crate::schedule::has_open_step;
 use crate::versions::{
     knows_v2, knows_v3, knows_v4, knows_v7, knows_v8, knows_v9, knows_v11, knows_v14, knows_v15,
+    knows_v16,
 };
 
 impl Owner {
@@ -413,6 +414,7 @@ pub(in crate::owner) fn can_own(spec: &JobSpec, node: &NodeId, ctx: &Ctx<'_>) ->
         && (!needs_v8(spec, ctx) || fixed(knows_v8))
         && (!needs_v9(spec) || fixed(knows_v9))
         && (spec.addresses().next().is_none() || fixed(knows_v15))
+        && (spec.update_options().is_none() || fixed(knows_v16))
         && (!needs_v4(spec) || fixed(knows_v4))
         && (!spec.schedule.as_deref().is_some_and(has_open_step) || fixed(knows_v7))
         && (spec.version().is_none() || fixed(knows_v11))

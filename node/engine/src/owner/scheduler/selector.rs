@@ -128,9 +128,11 @@ impl<'a> Selector<'a> {
                     .at(id)
                     .any(|task| Some(task.job) == other)
             };
+            let restrictions = self.restrictions(&node);
             let standing = Standing {
-                is_served: job.spec.sharing.each_node
-                    && (runs(Some(job.id)) || runs(job.spec.replaces)),
+                is_served: restrictions.is_served
+                    || (job.spec.sharing.each_node
+                        && (runs(Some(job.id)) || runs(job.spec.replaces))),
                 has_data: match &self.with_data[..] {
                     [] => job.is_updating() && job.prefetch.hosts.contains_key(id),
                     nodes => nodes.contains(id),
@@ -140,7 +142,7 @@ impl<'a> Selector<'a> {
                 was_asked: asked.contains(id),
                 replicas: spread.as_ref().map(|it| it.rank(id)),
                 distance: sites.as_ref().map_or(0.0, |it| it.distance(id)),
-                ..self.restrictions(&node)
+                ..restrictions
             };
             (node, standing)
         });
@@ -205,6 +207,7 @@ impl<'a> Selector<'a> {
             has_failed_job: self.job.is_backed_off(&node.node, self.now),
             is_failing: self.scheduler.failing.avoids(&node.node, self.now),
             is_slow: self.is_slow(node),
+            is_served: self.job.is_foreign(&node.node, self.gossip),
             ..Standing::default()
         }
     }

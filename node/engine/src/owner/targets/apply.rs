@@ -65,6 +65,7 @@ impl Owner {
         items: Vec<UsageReport>,
         ctx: &mut Ctx<'_>,
     ) {
+        self.sample_requests(from, id, &items, ctx.now);
         let Some(job) = self
             .jobs
             .get_mut(&id)

@@ -62,9 +62,12 @@ impl Owner {
     }
 
     pub(in crate::owner) fn fill(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
-        let Some(job) = self.jobs.get(&id) else {
+        let next = self.workloads.successor(id, &self.jobs);
+        let remainder = next.and_then(|it| it.territory(false));
+        let Some(job) = self.jobs.get_mut(&id) else {
             return;
         };
+        job.remainder = remainder;
         let is_held_up = job.role.paused_until().is_some() || job.spec.schedule.is_some();
         let is_held_up = is_held_up || job.spec.batch.offers;
         if job.actor != ctx.me || is_held_up || job.state != JobState::Active {
@@ -89,6 +92,7 @@ impl Owner {
         let most = self.replica_limit(job).unwrap_or_else(|| job.len()) as usize;
         let tasks = TaskGroups::of(job, self.scheduler.queued(&job.queue_key()), ctx);
         let count = tasks.count();
+        self.withdraw_replicas(id, &tasks.foreign, ctx);
         if count < most {
             self.add_replicas(id, &tasks, most - count);
         } else if count > most {
@@ -137,7 +141,7 @@ impl Owner {
     }
 
     fn remove_replicas(&mut self, id: JobId, tasks: &TaskGroups, fewer: usize, ctx: &mut Ctx<'_>) {
-        let Some(job) = self.jobs.get_mut(&id) else {
+        let Some(job) = self.jobs.get(&id) else {
             return;
         };
         let key = job.queue_key();
@@ -148,8 +152,15 @@ impl Owner {
         }
         // Tasks in a retry delay are not retried while there are enough others.
         fewer = fewer.saturating_sub(tasks.pausing);
+        self.withdraw_replicas(id, &tasks.placed[..fewer.min(tasks.placed.len())], ctx);
+    }
+
+    fn withdraw_replicas(&mut self, id: JobId, indices: &[u32], ctx: &mut Ctx<'_>) {
+        let Some(job) = self.jobs.get_mut(&id) else {
+            return;
+        };
         let mut pause = None;
-        for index in tasks.placed.iter().take(fewer) {
+        for index in indices {
             let Some(mut task) = job.task_mut(*index) else {
                 continue;
             };
@@ -345,6 +356,8 @@ struct TaskGroups {
     over: usize,
     /// Placed, in the order in which they are stopped: least useful first.
     placed: Vec<u32>,
+    /// Placed on a node that a staged update gives to another version, and not yet withdrawn.
+    foreign: Vec<u32>,
     /// Withdrawn, but not yet halted.
     leaving: Vec<u32>,
     /// Neither placed nor queued.
@@ -359,7 +372,16 @@ impl TaskGroups {
                 task.pauses_until.is_some_and(|until| until > ctx.now)
                     || job.waits_for_word(index, ctx.now)
             };
+            let is_foreign = || {
+                task.node
+                    .is_some_and(|node| job.is_foreign(&node, ctx.gossip))
+            };
             match task.state {
+                TaskState::Starting | TaskState::Running if is_foreign() => {
+                    places
+                        .foreign
+                        .extend(task.leaves_at.is_none().then_some(index));
+                }
                 TaskState::Pending if queued.contains(&index) => places.queued.push(index),
                 TaskState::Pending if pauses(task) => places.pausing += 1,
                 TaskState::Pending => places.idle.push(index),

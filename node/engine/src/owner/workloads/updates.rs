@@ -7,12 +7,15 @@ mod forks;
 mod lineage;
 mod prefetch;
 mod rollout;
+mod stages;
 mod step;
+mod trial;
 
 use std::time::Duration;
 
 use starling_placement::could_ever;
 use starling_wire::declared::OFFLINE_WAIT;
+use starling_wire::sizing::Staging;
 use starling_wire::update::OnFailure;
 use starling_wire::{JobId, JobSpec, NodeId, Time, UpdateProgress};
 
@@ -26,8 +29,8 @@ use crate::owner::leases::grants::could_lease;
 use crate::owner::replication::owner_set::may_act;
 use crate::owner::timers::Timer;
 use crate::{members, saved, text};
-use rollout::Step;
 pub(super) use rollout::Updates;
+use rollout::{Scope, Step};
 
 /// Interval at which an update checks whether it can advance.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -200,6 +203,7 @@ impl Owner {
                 // Time in which this node cannot advance the update does not count towards `within`.
                 self.workloads.updates.reset_progress(id);
             }
+            self.workloads.updates.trials.remove(&id);
             self.workloads.updates.forget_holder(id);
             return;
         }
@@ -246,15 +250,30 @@ impl Owner {
         {
             return self.fail_update(id, OnFailure::RollBack, &why, ctx);
         }
+        if let Some(why) = self.judge_requests(id, before, ctx) {
+            let update = self.jobs.get(&id).and_then(|it| it.spec.update.as_ref());
+            return self.fail_update(
+                id,
+                update.map(|it| it.on_failure).unwrap_or_default(),
+                &why,
+                ctx,
+            );
+        }
+        let in_minority = self
+            .jobs
+            .get(&id)
+            .is_some_and(|it| stages::awaits_majority(it, ctx));
         let offline = self
             .needs_offline_node(id, before, ctx)
-            .then(|| OFFLINE_WAIT.to_owned());
+            .then_some(OFFLINE_WAIT)
+            .or_else(|| in_minority.then_some(stages::MINORITY_WAIT))
+            .map(str::to_owned);
         let awaited = offline.or_else(|| self.awaited_by_update(id, before, ctx));
         if let Some(reason) = awaited.or_else(|| self.awaited_in_set(id, ctx)) {
             self.workloads.updates.set_reason(id, &reason);
             return self.workloads.updates.reset_progress(id);
         }
-        let unfetched = self.unfetched_hosts(id, before, ctx);
+        let mut unfetched = self.unfetched_hosts(id, before, ctx);
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
@@ -262,12 +281,32 @@ impl Owner {
             self.jobs.get(&before),
             self.scheduler.lacks_capacity(&job.queue_key()),
         );
+        let scope = stages::scope(job, old, ctx);
+        if let Scope::Nodes(_, next) = &scope {
+            unfetched.retain(|it| next.contains(it));
+        }
         let updates = &mut self.workloads.updates;
         if lacks_capacity && !has_quorum(job, ctx) && may_be_partitioned(job, ctx) {
             // The other side of a partition may have the capacity, so this side must not fail the update.
             updates.extend(id, ctx.now);
         }
-        match updates.advance(job, old, (lacks_capacity, unfetched.is_empty()), ctx.now) {
+        let step = updates.advance(
+            job,
+            (old, &scope),
+            (lacks_capacity, unfetched.is_empty()),
+            ctx.now,
+        );
+        if let Some(trial) = updates
+            .trials
+            .get_mut(&id)
+            .filter(|_| step != Step::EndOfStage)
+        {
+            // A node that returns to an ended wave does not postpone its promotion.
+            trial.ended = trial.ended.filter(|_| job.advances_by_node());
+        }
+        match step {
+            Step::Widen(frontier) => self.note_staging(id, Staging { stage: 0, frontier }, ctx),
+            Step::EndOfStage => self.await_promotion(id, ctx),
             Step::Fetch => self.request_fetches(id, &unfetched, ctx),
             Step::Wait => {}
             Step::Fail(on_failure, why) => self.fail_update(id, on_failure, &why, ctx),

@@ -227,6 +227,9 @@ impl<'a> Run<'a> {
             self.change_project(step);
             return;
         }
+        if step.verb == "promote-stage" {
+            return self.promote_stage(step);
+        }
         if step.verb == "rm" {
             return self.remove_results(step);
         }

@@ -165,7 +165,11 @@ impl Run<'_> {
         &mut self,
         judge: impl Fn(&Self) -> Vec<(&'static str, Verdict)>,
     ) -> Result<(), Failure> {
-        self.settle_with(Self::boot, judge)
+        let act = |run: &mut Self| {
+            run.boot();
+            run.promote_waiting();
+        };
+        self.settle_with(act, judge)
     }
 
     fn settle_with(

@@ -98,6 +98,8 @@ pub(super) const FEATURES: &[Feature] = &[
     row(SERVICE, 25, "member"),
     row(SERVICE, 25, "address"),
     row(SERVICE, 40, "ready=1..4000"),
+    row(UPDATED, 30, "canary=1..2 promote=0..8"),
+    row(SERVICE, 20, "waves promote=0..8"),
     row(UPDATED, 20, "stop-first"),
     row(UPDATED, 20, "max-unavailable=0..2"),
     row(Kind::Setting("web"), 60, "sleep=10..40"),
@@ -114,6 +116,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Operation, 30, "down D N"),
     row(Kind::Operation, 50, "update S N"),
     row(Kind::Operation, 25, "bad-update S N"),
+    row(Kind::Operation, 30, "promote-stage S N"),
     row(Kind::Operation, 30, "roll-back S N"),
     row(Kind::Operation, 35, "scale S N count=0..5"),
     row(Kind::Operation, 20, "rebalance S N"),
@@ -160,7 +163,9 @@ pub(super) const OTHER_STEPS: [&str; 4] = ["wait ms=0..86400000", "heal", "boot"
 pub(super) const NEEDS_LOG: [&str; 5] = ["locked", "workers", "isolating", "demote", "expel"];
 
 pub(super) fn is_legal(a: &str, b: &str) -> bool {
-    let excludes = |a, b| a == "old" && NEEDS_LOG.contains(&b);
+    let excludes = |a, b| {
+        a == "old" && (NEEDS_LOG.contains(&b) || ["canary", "waves", "promote-stage"].contains(&b))
+    };
     !excludes(a, b) && !excludes(b, a)
 }
 

@@ -254,7 +254,21 @@ fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
         }
         "keep" => spec.set_writes_in_minority(!spec.volume_copies.is_empty()),
         "each-node" => (spec.sharing.each_node, spec.count) = (true, 1),
-        "member" if !step.has("each-node") => {
+        "canary" | "waves" => {
+            let mut options = spec.update_options().cloned().unwrap_or_default();
+            options.canary = step.number("canary");
+            if key == "waves" {
+                options.waves.extend("rack=0".parse());
+                (spec.sharing.each_node, spec.count) = (true, 1);
+            }
+            // Half of the jobs wait for the user.
+            options.promote_ms = step
+                .get("promote")
+                .filter(|it| *it > 4)
+                .map(|it| u64::from(it) * 1_000);
+            spec.set_update_options(Some(options));
+        }
+        "member" if !step.has("each-node") && !step.has("waves") => {
             let (name, ordinal) = ("set".into(), step.job.unwrap_or(0));
             (spec.sharing.set, spec.count) = (Some(SetMember { name, ordinal }), 1);
             if step.number("project") == 0 {

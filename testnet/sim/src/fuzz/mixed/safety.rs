@@ -33,6 +33,8 @@ pub(super) struct History {
     updates: BTreeMap<JobId, (u32, u32)>,
     /// The commands that may stop all jobs of a project.
     pub(super) project_stops: BTreeSet<RequestId>,
+    /// The updates that the user has promoted.
+    pub(super) promoted: BTreeSet<JobId>,
     /// The requests that cancel an update.
     pub(super) cancellations: BTreeSet<RequestId>,
     /// The nodes that announced the end of each job.
@@ -78,7 +80,7 @@ fn confinement(machine: &Machine, is_demoted: bool) -> Verdict {
 impl Run<'_> {
     pub(super) fn check_safety(&mut self) -> Result<(), Failure> {
         self.observe();
-        let mut verdicts = Vec::new();
+        let mut verdicts = self.check_stages();
         for (_, spec) in &self.world.started[self.history.starts..] {
             verdicts.extend(self.repeated_run(spec).map(|it| ("exclusive", it)));
             for after in &spec.after {

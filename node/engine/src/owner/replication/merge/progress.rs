@@ -109,7 +109,16 @@ impl Owner {
         };
         let acts = job.actor == ctx.me;
         let update = job.update.merged(copy.update);
-        let is_further = update != job.update;
+        let theirs = copy
+            .sizing
+            .as_ref()
+            .map(|it| it.staging)
+            .unwrap_or_default();
+        let staging = job.staging.merged(theirs);
+        let is_further = update != job.update || staging != job.staging;
+        if std::mem::replace(&mut job.staging, staging) != staging {
+            ctx.fx.saves.extend(saved::save_sizing(job));
+        }
         let is_split = |update: UpdateProgress| update.complete && update.given_up;
         if acts && is_split(update) && !is_split(job.update) {
             emit_completed(job, ctx);
@@ -126,7 +135,7 @@ impl Owner {
                 self.replication.send_state(*other, id, None);
             }
         }
-        if !acts && update != copy.update {
+        if !acts && (update, staging) != (copy.update, theirs) {
             // The sender may have taken over without the latest progress.
             self.replication.send_state(from, id, None);
         }

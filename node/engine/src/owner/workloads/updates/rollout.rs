@@ -8,6 +8,7 @@ use starling_wire::update::{OnFailure, Order};
 use starling_wire::{JobId, JobSpec, NodeId, Outcome, Time, Update, UpdateProgress};
 
 use super::step::{TaskCounts, next};
+use super::trial::Trial;
 use crate::job::{Job, Task, TaskState};
 use crate::text;
 
@@ -20,16 +21,30 @@ const MAX_CRASHES: u32 = 3;
 /// The reason of an update that waits for its hosts.
 const FETCHING: &str = "fetching its images, files and secrets";
 
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
     Wait,
     Advance(UpdateProgress),
+    /// A staged update gives further nodes to the new version.
+    Widen(u64),
+    /// All tasks of the current stage are ready.
+    EndOfStage,
     /// The next step stops an old task, and the hosts lack the content of its replacement.
     Fetch,
     /// Old tasks of the last step are still placed. Another owner may have made that step during a partition.
     Withdraw,
     Complete,
     Fail(OnFailure, String),
+}
+
+/// The part of an update that may proceed.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Scope {
+    Whole,
+    /// This many new tasks.
+    Canaries(u32),
+    /// The next step of a service on each node, and the nodes that it gives to the new version.
+    Nodes(Step, Vec<NodeId>),
 }
 
 /// The updates that this node knows of.
@@ -44,6 +59,8 @@ pub(in crate::owner) struct Updates {
     reasons: BTreeMap<JobId, String>,
     /// For updates whose earlier job is unknown here, the node that reported acting for that job.
     holders: BTreeMap<JobId, NodeId>,
+    /// The measurements of the current stage of each staged update.
+    pub(super) trials: BTreeMap<JobId, Trial>,
 }
 
 impl Updates {
@@ -62,6 +79,7 @@ impl Updates {
         self.progress.remove(&job.id);
         self.reasons.remove(&job.id);
         self.holders.remove(&job.id);
+        self.trials.remove(&job.id);
         if let Some(before) = &job.spec.replaces
             && self.successors.get(before) == Some(&job.version_key())
         {
@@ -139,7 +157,7 @@ impl Updates {
     pub(super) fn advance(
         &mut self,
         job: &Job,
-        old: Option<&Job>,
+        (old, scope): (Option<&Job>, &Scope),
         (lacks_capacity, is_fetched): (bool, bool),
         now: Time,
     ) -> Step {
@@ -162,9 +180,35 @@ impl Updates {
                 "its images, files or secrets did not arrive in time".to_owned(),
             );
         }
-        if let Some(failure) = failure(job, since + within <= now) {
+        let is_at_rest = match scope {
+            Scope::Whole => false,
+            Scope::Canaries(count) => ready >= *count,
+            Scope::Nodes(step, _) => matches!(step, Step::EndOfStage | Step::Complete),
+        };
+        if let Some(failure) = failure(job, !is_at_rest && since + within <= now) {
             return Step::Fail(update.on_failure, failure);
         }
+        let canaries = match scope {
+            Scope::Nodes(Step::Wait, _) => {
+                self.note_progress(job.id, since, ready.max(most));
+                return Step::Wait;
+            }
+            Scope::Nodes(Step::Widen(_), _) if !is_fetched => {
+                self.note_progress(job.id, since, ready.max(most));
+                self.set_reason(job.id, FETCHING);
+                return Step::Fetch;
+            }
+            Scope::Nodes(step, _) => {
+                self.note_progress(job.id, now, ready);
+                return step.clone();
+            }
+            Scope::Canaries(_) if is_at_rest => {
+                self.note_progress(job.id, now, ready);
+                return Step::EndOfStage;
+            }
+            Scope::Canaries(count) => Some(*count),
+            Scope::Whole => None,
+        };
         let seen = TaskCounts {
             wanted: job.wanted(),
             ready,
@@ -187,7 +231,7 @@ impl Updates {
                 is_barred || (lacks_capacity && since + CAPACITY_TIMEOUT <= now)
             }
         };
-        let step = next(stops_first, update.at_once, seen, job.update);
+        let step = next(stops_first, (update.at_once, canaries), seen, job.update);
         if stops_first && !is_fetched && step.withdrawn > job.update.withdrawn {
             self.note_progress(job.id, since, ready.max(most));
             self.set_reason(job.id, FETCHING);
@@ -206,13 +250,17 @@ impl Updates {
 }
 
 /// Number of tasks that have been ready for `watch`, have succeeded or were stopped.
-fn ready_tasks(job: &Job, watch: Duration, now: Time) -> u32 {
-    let is_ready = |task: &&Task| match task.state {
+pub(super) fn ready_tasks(job: &Job, watch: Duration, now: Time) -> u32 {
+    let ready = job.tasks.iter().filter(|it| has_passed(it, watch, now));
+    u32::try_from(ready.count()).unwrap_or(u32::MAX)
+}
+
+pub(super) fn has_passed(task: &Task, watch: Duration, now: Time) -> bool {
+    match task.state {
         TaskState::Succeeded | TaskState::Stopped => true,
         TaskState::Running => task.ready_since.is_some_and(|since| since + watch <= now),
         _ => false,
-    };
-    u32::try_from(job.tasks.iter().filter(is_ready).count()).unwrap_or(u32::MAX)
+    }
 }
 
 /// The reason why an update has failed, if it has.
@@ -291,25 +339,25 @@ mod tests {
     fn the_old_task_stops_first_only_after_a_wait_for_capacity() {
         let (mut updates, old, mut new) = (Updates::default(), running(1), job(2, 1));
         assert_eq!(
-            updates.advance(&new, Some(&old), (true, true), at(0)),
+            updates.advance(&new, (Some(&old), &Scope::Whole), (true, true), at(0)),
             advance(1, 0)
         );
         new.update.released = 1;
         assert_eq!(
-            updates.advance(&new, Some(&old), (true, true), at(2)),
+            updates.advance(&new, (Some(&old), &Scope::Whole), (true, true), at(2)),
             Step::Wait
         );
         assert_eq!(
-            updates.advance(&new, Some(&old), (false, true), at(3)),
+            updates.advance(&new, (Some(&old), &Scope::Whole), (false, true), at(3)),
             Step::Wait
         );
         assert_eq!(
-            updates.advance(&new, Some(&old), (true, true), at(3)),
+            updates.advance(&new, (Some(&old), &Scope::Whole), (true, true), at(3)),
             advance(1, 1)
         );
         new.update.withdrawn = 1;
         assert_eq!(
-            updates.advance(&new, Some(&old), (true, true), at(4)),
+            updates.advance(&new, (Some(&old), &Scope::Whole), (true, true), at(4)),
             Step::Withdraw
         );
     }
@@ -320,7 +368,7 @@ mod tests {
         new.update.released = 1;
         let within = Update::default().within_ms / 1_000;
         let steps = [0, within - 1, within]
-            .map(|now| updates.advance(&new, Some(&old), (false, true), at(now)));
+            .map(|now| updates.advance(&new, (Some(&old), &Scope::Whole), (false, true), at(now)));
         assert!(matches!(
             steps,
             [Step::Wait, Step::Wait, Step::Fail(OnFailure::RollBack, _)]

@@ -15,10 +15,11 @@ pub(super) struct TaskCounts {
     pub(super) old_placed: u32,
 }
 
-/// Computes the next step. Its counts are never lower than those of the last one.
+/// Computes the next step. Its counts are never lower than those of the last one. No more than `canaries` new tasks begin,
+/// and those that start first run beside all old ones.
 pub(super) fn next(
     stops_first: bool,
-    at_once: u32,
+    (at_once, canaries): (u32, Option<u32>),
     seen: TaskCounts,
     last: UpdateProgress,
 ) -> UpdateProgress {
@@ -27,9 +28,12 @@ pub(super) fn next(
         return last;
     }
     let begun = seen.wanted.min(seen.ready.saturating_add(at_once));
+    let begun = begun.min(canaries.unwrap_or(u32::MAX));
     // The maximum total of old and new tasks, and the number of old ones that stay.
     let (most, stays) = if stops_first {
         (seen.wanted, seen.wanted - begun)
+    } else if let Some(canaries) = canaries {
+        (seen.old.saturating_add(canaries), seen.old)
     } else {
         let stays = match seen.ready {
             0 => seen.old,
@@ -61,7 +65,7 @@ mod tests {
         };
         let (mut least, mut most) = (old, old);
         for _ in 0..1_000 {
-            let step = next(stops_first, at_once, seen, progress);
+            let step = next(stops_first, (at_once, None), seen, progress);
             assert!(step.released <= wanted && step.withdrawn <= old);
             if step == progress && seen.ready == wanted && seen.old_placed == 0 {
                 return (least, most);

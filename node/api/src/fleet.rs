@@ -1,0 +1,258 @@
+//! Keeping a cluster current: newer images, followed repositories, labels and upgrades.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{JobRequest, NodeRef, Quantity};
+
+/// A request to continue a staged update.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(default, deny_unknown_fields)]
+pub struct Promotion {
+    /// Whether all remaining stages are promoted. Default: false.
+    pub all: bool,
+}
+
+/// The state of an image, compared with its registry.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Freshness {
+    /// The image was built or loaded on a node.
+    Local,
+    /// The registry has the same image.
+    Current,
+    /// The registry has another image.
+    Outdated,
+    /// The update to the registry's image was rolled back.
+    RolledBack,
+    /// The comparison has failed.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// An image of a job, compared with its registry.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct ImageCheck {
+    /// The job's project.
+    pub project: String,
+    /// The job's name.
+    pub name: String,
+    /// The image name in the job.
+    pub image: String,
+    /// The result.
+    pub state: Freshness,
+    /// `NAME@sha256:DIGEST` in the registry, if it has responded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latest: Option<String>,
+    /// The failures, each with its node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub errors: Vec<String>,
+}
+
+/// Selects the images to compare.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(default, deny_unknown_fields)]
+pub struct ImageQuery {
+    /// Default: all projects that the caller may use.
+    pub project: Option<String>,
+}
+
+/// A request to pull the images of jobs that are about to be applied through the same node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(default, deny_unknown_fields)]
+pub struct PullImages {
+    /// The definitions.
+    pub jobs: Vec<JobRequest>,
+}
+
+/// A git branch that a project is kept equal to.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(default, deny_unknown_fields)]
+pub struct FollowRequest {
+    /// An `https://`, `http://`, `git://` or `ssh://` URL, or `USER@HOST:PATH`.
+    pub url: String,
+    /// Default: the repository's default branch.
+    pub branch: Option<String>,
+    /// The file or directory to apply. Default: the root of the repository.
+    pub path: Option<String>,
+    /// A secret of the project with `USER:PASSWORD` or an SSH private key. Default: none.
+    pub secret: Option<String>,
+    /// Time between polls, at least a second. Default: `1m`.
+    pub every: Option<Quantity>,
+}
+
+/// A project that follows a repository.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(default)]
+pub struct FollowView {
+    /// The project.
+    pub project: String,
+    /// Its settings.
+    pub repository: FollowRequest,
+    /// The user whose permissions apply.
+    pub user: String,
+    /// The time of the `follow` command, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// The node that polls the repository.
+    pub node: Option<NodeRef>,
+    /// The end of that node's last poll, in milliseconds since 1970.
+    pub polled_at_ms: Option<u64>,
+    /// The last commit that was applied.
+    pub commit: Option<String>,
+    /// The jobs that commands have changed since then. The next poll restores them.
+    pub drift: Vec<String>,
+    /// The failure of the last poll, or of an update.
+    pub error: Option<String>,
+}
+
+/// A commit ID as users see it.
+#[doc(hidden)]
+pub fn short_commit(id: &str) -> &str {
+    id.get(..10).unwrap_or(id)
+}
+
+/// A change to the labels of a node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(default, deny_unknown_fields)]
+pub struct LabelChange {
+    /// The new values. `null` removes a label.
+    pub labels: BTreeMap<String, Option<String>>,
+    /// Whether earlier changes are undone first, so that the node's configuration applies. Default: false.
+    pub reset: bool,
+}
+
+/// The labels that users have given a node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct NodeLabels {
+    /// The node.
+    pub node: NodeRef,
+    /// Those of its configuration, with all changes.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// A request to upgrade all nodes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(default, deny_unknown_fields)]
+pub struct UpgradeRequest {
+    /// The hash of each uploaded package, by its file name.
+    pub packages: BTreeMap<String, String>,
+}
+
+/// The latest upgrade.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct UpgradeView {
+    /// Identifies the upgrade.
+    pub id: String,
+    /// The version of its packages.
+    pub version: String,
+    /// The reason why it was halted, if it was.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub halted: Option<String>,
+    /// The nodes, in the order in which they are upgraded.
+    pub nodes: Vec<NodeUpgrade>,
+}
+
+/// A node's part in an upgrade.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct NodeUpgrade {
+    /// The node.
+    pub node: NodeRef,
+    /// The version that it runs.
+    pub version: String,
+    /// `waiting`, `installing`, `done`, `failed` or `skipped`.
+    pub state: String,
+    /// Whether the node is reachable.
+    pub is_live: bool,
+    /// The current step, or the reason for the state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
+}
+
+/// The properties of a package that its file name states.
+#[doc(hidden)]
+#[derive(Debug, PartialEq, Eq)]
+pub struct PackageName<'a> {
+    pub version: &'a str,
+    /// As Rust names it.
+    pub arch: &'static str,
+    pub is_deb: bool,
+}
+
+impl<'a> PackageName<'a> {
+    pub fn parse(file: &'a str) -> Result<Self, crate::ApiError> {
+        let deb = || {
+            file.strip_prefix("starling_")?
+                .strip_suffix(".deb")?
+                .rsplit_once('_')
+        };
+        let archive = || {
+            let name = file.strip_prefix("starling-")?.strip_suffix(".tar.gz")?;
+            name.split_once("-unknown-linux-")?.0.rsplit_once('-')
+        };
+        let parsed = deb().or_else(archive).and_then(|(version, arch)| {
+            Some(Self {
+                version,
+                arch: Self::architecture(arch)?,
+                is_deb: deb().is_some(),
+            })
+        });
+        parsed.ok_or_else(|| {
+            crate::ApiError::invalid(
+                "packages",
+                format!("`{}` is not the name of a Starling package", crate::clipped(file)),
+                "keep its name, such as starling_0.4.0_amd64.deb or starling-0.4.0-x86_64-unknown-linux-gnu.tar.gz",
+            )
+        })
+    }
+
+    /// Converts the name of an architecture in Debian, in a Rust target or in `uname -m`.
+    pub fn architecture(name: &str) -> Option<&'static str> {
+        match name {
+            "amd64" | "x86_64" => Some("x86_64"),
+            "arm64" | "aarch64" => Some("aarch64"),
+            "armhf" | "armv7" | "armv7l" | "armv8l" => Some("arm"),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_name_gives_the_version_and_the_architecture() {
+        let parts = |file| {
+            PackageName::parse(file)
+                .ok()
+                .map(|it| (it.version, it.arch, it.is_deb))
+        };
+        assert_eq!(
+            parts("starling_0.4.0_armhf.deb"),
+            Some(("0.4.0", "arm", true))
+        );
+        assert_eq!(
+            parts("starling-0.5.0-rc.1-x86_64-unknown-linux-gnu.tar.gz"),
+            Some(("0.5.0-rc.1", "x86_64", false))
+        );
+        assert_eq!(parts("starling-0.4.0-amd64-image.tar"), None);
+        assert_eq!(parts("starling_0.4.0_mips.deb"), None);
+    }
+}

@@ -1,0 +1,116 @@
+//! `starling outdated`, and the pulls of `apply --pull`.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use starling_api::Client;
+use starling_api::fleet::{Freshness, ImageCheck, ImageQuery, PullImages};
+use starling_jobfile::desired_jobs::DesiredJob;
+
+use crate::connect::Connect;
+use crate::error::CliError;
+use crate::output::{self, Style, Tone};
+use crate::table::Rows;
+
+/// List the services and schedules whose registry has a newer image
+///
+/// Downloads no layers. `starling apply --pull` deploys the newer images. Exits with 1 if a registry could not be asked.
+#[derive(Args, Debug)]
+pub struct OutdatedArgs {
+    /// Only this project
+    #[arg(short, long, value_name = "NAME")]
+    project: Option<String>,
+    /// Also list the images that are current or were built locally
+    #[arg(short, long)]
+    all: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+fn job_name(check: &ImageCheck) -> String {
+    format!("{}/{}", check.project, check.name)
+        .trim_start_matches('/')
+        .to_owned()
+}
+
+fn warn(check: &ImageCheck) {
+    for error in &check.errors {
+        output::note(&output::plain(&format!(
+            "warning: {} of {}: {error}",
+            check.image,
+            job_name(check)
+        )));
+    }
+}
+
+pub(crate) async fn outdated(args: OutdatedArgs) -> Result<ExitCode, CliError> {
+    let mut query = ImageQuery::default();
+    query.project = args.project;
+    let mut checks = args.connect.client()?.check_images(&query).await?;
+    checks.items.sort_by_key(job_name);
+    checks.items.iter().for_each(warn);
+    let (count, has_failed) = (
+        checks.items.len(),
+        checks.items.iter().any(|it| it.state == Freshness::Unknown),
+    );
+    checks
+        .items
+        .retain(|it| args.all || it.state > Freshness::Current);
+    let mut rows = Rows::new(&["JOB", "IMAGE", "STATE", "?LATEST"]);
+    for check in &checks.items {
+        let (tone, state) = match check.state {
+            Freshness::Local => (Tone::Dim, "local"),
+            Freshness::Current => (Tone::Plain, "current"),
+            Freshness::Outdated => (Tone::Busy, "outdated"),
+            Freshness::RolledBack => (Tone::Bad, "rolled back"),
+            _ => (Tone::Bad, "unknown"),
+        };
+        let digest = check
+            .latest
+            .as_deref()
+            .and_then(|it| it.split_once("@sha256:")?.1.get(..12));
+        rows.row(
+            tone,
+            [
+                job_name(check),
+                check.image.clone(),
+                state.to_owned(),
+                digest.unwrap_or("-").to_owned(),
+            ],
+        );
+    }
+    match (args.json, checks.items.is_empty()) {
+        (true, _) => output::json(&checks)?,
+        (false, true) => output::note(&format!("no outdated images among {count}")),
+        (false, false) => output::line(&rows.render(Style::of_stdout()))?,
+    }
+    Ok(ExitCode::from(u8::from(has_failed)))
+}
+
+/// Pulls the images that the file does not build. Fails if one cannot be pulled for any architecture.
+pub(crate) async fn pull(client: &Client, jobs: &mut [DesiredJob]) -> Result<(), CliError> {
+    let mut request = PullImages::default();
+    for one in jobs.iter_mut().filter(|it| it.job.image.is_some()) {
+        if one.builds().next().is_none() {
+            request.jobs.push(one.job.clone());
+        }
+    }
+    output::note(&format!(
+        "pulling the images of {}",
+        output::count(request.jobs.len() as u64, "job")
+    ));
+    let checks = client.pull_images(&request).await?.items;
+    if let Some(failed) = checks.iter().find(|it| it.state == Freshness::Unknown) {
+        let text = format!(
+            "cannot pull {}, so no job was changed: {}",
+            failed.image,
+            failed.errors.join("; ")
+        );
+        return Err(CliError::Other(output::plain(&text)));
+    }
+    checks.iter().for_each(warn);
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! Keeps a cluster current: promotions, newer images, followed repositories, labels and upgrades.
+
+mod follow;
+mod git;
+mod labels;
+mod registries;
+mod upgrade;
+
+use futures::future::BoxFuture;
+use starling_api::fleet::{
+    FollowRequest, FollowView, ImageCheck, LabelChange, NodeLabels, UpgradeRequest, UpgradeView,
+};
+use starling_api::{ApiError, Changed, ItemStream};
+use starling_engine::Engine;
+use starling_engine::declared::Progress;
+use starling_http::JobRef;
+use starling_http::backend::fleet::{Delegate, Fleet, ProjectFilter, Tickets};
+use starling_http::backend::projects::Response;
+use starling_peer::{ImageLookup, PeerRequest, call};
+use starling_views::views::node_ref;
+use starling_wire::{JobId, JobSpec};
+
+use crate::{Cluster, NodeService, Owner};
+pub use labels::Labels;
+pub use registries::PulledImages;
+pub use upgrade::append_action;
+pub(crate) use upgrade::upgrade_problem;
+
+starling_peer::calls! {
+    PeerRequest:
+    pub(crate) Promote(job: JobId, all: bool) -> Changed;
+    pub(crate) LatestImage(lookup: ImageLookup) -> starling_exec::Latest;
+}
+
+impl NodeService {
+    /// The problems of the repositories that this node polls, and of the scheduled pulls of the jobs that it acts for.
+    pub(crate) async fn fleet_problems(&self) -> Result<Vec<String>, ApiError> {
+        let (polls, pulls) = {
+            let notes = self.handle.notes();
+            (
+                Vec::from_iter(notes.follows.values().cloned()),
+                notes.failed_pulls.clone(),
+            )
+        };
+        self.read(move |engine: &Engine| {
+            let table = engine.declarations();
+            let follows = follow::views(engine, &polls).into_iter();
+            let own = follows.filter(|it| polls.iter().any(|poll| poll.project == it.project));
+            let mut problems = Vec::from_iter(own.flat_map(|it| follow::problems(&it)));
+            for service in table.services(None).filter(|it| it.current.as_ref().is_some_and(|it| it.actor == engine.gossip().me())) {
+                let declared = table.definition(service.definition.value);
+                if declared.and_then(|it| it.update_options()?.pull.as_ref()).is_none() {
+                    continue;
+                }
+                let name = format!("{}/{}", service.name.0, service.name.1);
+                problems.extend(match table.progress(service) {
+                    Progress::Stopped => None,
+                    Progress::Failed(reason) => Some(format!("the last update of {name} was rolled back, and is not tried again: {reason}")),
+                    _ => pulls.get(&name).map(|it| format!("the scheduled pull for {name} has failed: {it}")),
+                });
+            }
+            problems
+        })
+        .await
+    }
+}
+
+impl Fleet for Cluster {
+    fn promote(&self, job: JobRef, all: bool) -> Response<'_, Changed> {
+        Box::pin(async move {
+            match self.find(&job).await? {
+                (job, Owner::Local) => self.local.promote(job, all).await,
+                (job, Owner::Remote(node)) => {
+                    starling_peer::ask(&self.net, node, &Promote(job, all)).await
+                }
+            }
+        })
+    }
+
+    fn check_images(&self, projects: ProjectFilter) -> Response<'_, ItemStream<ImageCheck>> {
+        Box::pin(self.check_running(projects))
+    }
+
+    fn pull_images(&self, jobs: Vec<JobSpec>) -> ItemStream<ImageCheck> {
+        self.pull_for_apply(jobs)
+    }
+
+    fn follows(&self) -> Response<'_, Vec<FollowView>> {
+        Box::pin(async {
+            let parts = self.all_findings(false).await?.items.into_iter();
+            let polls = Vec::from_iter(parts.flat_map(|it| it.1.follows));
+            self.local
+                .read(move |engine| follow::views(engine, &polls))
+                .await
+        })
+    }
+
+    fn follow(
+        &self,
+        project: String,
+        request: Option<FollowRequest>,
+        user: Delegate,
+    ) -> Response<'_, FollowView> {
+        Box::pin(self.set_follow(project, request, user))
+    }
+
+    fn poll_repositories(&self, tickets: Tickets) -> BoxFuture<'static, ()> {
+        Box::pin(self.clone().poll_all(tickets))
+    }
+
+    fn label(&self, node: String, change: LabelChange) -> Response<'_, NodeLabels> {
+        Box::pin(async move {
+            let (node, mut view) = (self.member(&node).await?, NodeLabels::default());
+            view.node = self
+                .local
+                .read(move |engine| node_ref(engine, &node.unwrap_or_else(|| engine.gossip().me())))
+                .await?;
+            view.labels = self
+                .ask(
+                    &node.map_or(Owner::Local, Owner::Remote),
+                    call::Label(change),
+                )
+                .await?;
+            Ok(view)
+        })
+    }
+
+    fn upgrade(&self) -> Response<'_, UpgradeView> {
+        Box::pin(self.upgrade_view())
+    }
+
+    fn begin_upgrade(&self, request: UpgradeRequest) -> Response<'_, UpgradeView> {
+        Box::pin(self.sign_upgrade(request))
+    }
+
+    fn halt_upgrade(&self, reason: String) -> Response<'_, UpgradeView> {
+        Box::pin(self.sign_halt(reason))
+    }
+}

@@ -1,0 +1,182 @@
+//! The labels that admins set remotely. The node stores them, and they override those of its configuration.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_api::fleet::LabelChange;
+use starling_api::{ApiError, CHAOS_LABEL, NodeView, clipped, codes};
+use starling_placement::Capability;
+use starling_spec::labels;
+use starling_wire::codec;
+use starling_wire::record::MAX_STATIC;
+
+use crate::NodeService;
+
+/// The file in the data directory.
+const FILE: &str = "labels.json";
+/// The bytes of a node's record that remain for its conditions and addresses.
+const RESERVE: usize = 2_048;
+/// Maximum wait for the driver, which publishes labels with its next sensor reading.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The labels that the daemon sets at times, and those by which the machine's own configuration permits something.
+const RESERVED: [&str; 14] = [
+    CHAOS_LABEL,
+    NodeView::BLOCKED_PORT,
+    NodeView::UNISOLATED_TASKS,
+    labels::CLOCK_SYNC,
+    labels::CPU_THROTTLED,
+    labels::INGRESS,
+    labels::INGRESS_ADDRESS,
+    labels::INGRESS_LISTENERS,
+    labels::ISOLATION,
+    labels::MEMORY_CGROUP,
+    starling_engine::declared::FOLLOWS_LABEL,
+    starling_engine::upgrade::LABEL,
+    starling_placement::subnet::SUBNETS_LABEL,
+    labels::INGRESS_GRANT,
+];
+
+/// A value for each key, or `None` for a label that was removed.
+type Overrides = BTreeMap<String, Option<String>>;
+
+#[derive(Clone, Debug)]
+pub struct Labels {
+    file: PathBuf,
+    configured: BTreeMap<String, String>,
+    overrides: Arc<tokio::sync::Mutex<Overrides>>,
+}
+
+fn merged(
+    configured: &BTreeMap<String, String>,
+    overrides: &Overrides,
+) -> BTreeMap<String, String> {
+    let kept = configured
+        .clone()
+        .into_iter()
+        .filter(|it| !overrides.contains_key(&it.0));
+    kept.chain(
+        overrides
+            .clone()
+            .into_iter()
+            .filter_map(|(key, value)| Some((key, value?))),
+    )
+    .collect()
+}
+
+impl Labels {
+    /// Reads the stored changes, and applies them to the labels of the configuration.
+    pub fn open(data_dir: &Path, labels: &mut Vec<(String, String)>) -> io::Result<Self> {
+        let file = data_dir.join(FILE);
+        let overrides = match std::fs::read(&file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Overrides::new()),
+            read => read.and_then(|it| Ok(serde_json::from_slice(&it)?)),
+        };
+        let overrides = overrides.map_err(|error| {
+            io::Error::other(format!(
+                "{}: {error}; delete the file to use the configured labels",
+                file.display()
+            ))
+        })?;
+        let configured = labels.drain(..).collect();
+        labels.extend(merged(&configured, &overrides));
+        Ok(Self {
+            file,
+            configured,
+            overrides: Arc::new(overrides.into()),
+        })
+    }
+}
+
+fn save(file: &Path, overrides: &Overrides) -> io::Result<()> {
+    let part = file.with_extension("part");
+    let mut written = std::fs::File::create(&part)?;
+    written.write_all(&serde_json::to_vec(overrides)?)?;
+    written.sync_all()?;
+    std::fs::rename(part, file)
+}
+
+impl NodeService {
+    /// Returns the labels that users have given this node.
+    pub(crate) async fn change_labels(
+        &self,
+        change: LabelChange,
+    ) -> Result<BTreeMap<String, String>, ApiError> {
+        let Labels {
+            file,
+            configured,
+            overrides,
+        } = &self.labels;
+        let mut overrides = overrides.lock().await;
+        let mut fixed = self
+            .read(|engine| engine.gossip().my_fixed().clone())
+            .await?;
+        for (key, value) in &change.labels {
+            let refuse = |problem: &str, remedy: &str| {
+                ApiError::invalid("labels", format!("`{}`: {problem}", clipped(key)), remedy)
+            };
+            labels::check(key, value.as_deref().unwrap_or("-"))
+                .map_err(|problem| ApiError::new(codes::INVALID, problem).with_field("labels"))?;
+            let is_own = fixed.labels.contains_key(key)
+                && !configured.contains_key(key)
+                && !self.handle.notes().labels.contains_key(key)
+                && !overrides.contains_key(key);
+            if is_own
+                || RESERVED.contains(&&**key)
+                || Capability::ALL.iter().any(|it| it.label == key)
+            {
+                return Err(refuse(
+                    "only the node's own daemon or configuration sets this label",
+                    "choose another key",
+                ));
+            }
+        }
+        let mut next = if change.reset {
+            Overrides::new()
+        } else {
+            overrides.clone()
+        };
+        next.extend(change.labels);
+        next.retain(|key, value| value.is_some() || configured.contains_key(key));
+        let labels = merged(configured, &next);
+        fixed.labels.extend(labels.clone());
+        if codec::encode(&fixed).len() + RESERVE > MAX_STATIC
+            && codec::encode(&next).len() > codec::encode(&*overrides).len()
+        {
+            return Err(ApiError::invalid(
+                "labels",
+                "the node would have too many labels",
+                "remove some",
+            ));
+        }
+        let (file, stored) = (file.clone(), next.clone());
+        let saved = tokio::task::spawn_blocking(move || save(&file, &stored)).await;
+        saved.map_err(io::Error::other).flatten().map_err(|error| {
+            ApiError::new(codes::STORAGE, format!("cannot store the labels: {error}"))
+        })?;
+        let changed: Overrides = overrides
+            .keys()
+            .chain(next.keys())
+            .map(|key| (key.clone(), labels.get(key).cloned()))
+            .collect();
+        *overrides = next;
+        self.handle.notes().labels.extend(changed.clone());
+        let deadline = tokio::time::Instant::now() + PUBLISH_TIMEOUT;
+        while tokio::time::Instant::now() < deadline {
+            let published = self
+                .read(|engine| engine.gossip().my_fixed().labels.clone())
+                .await?;
+            if changed
+                .iter()
+                .all(|(key, value)| published.get(key) == value.as_ref())
+            {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(labels)
+    }
+}

@@ -1,0 +1,256 @@
+//! Promotions, images, followed repositories, labels and upgrades.
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::IntoResponse;
+use starling_api::fleet::{
+    FollowRequest, FollowView, ImageCheck, ImageQuery, LabelChange, NodeLabels, Promotion,
+    PullImages, UpgradeRequest, UpgradeView,
+};
+use starling_api::{Answer, ApiError, Changed, codes};
+use starling_request::{check_project_name, spec_from_request};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::access::{Caller, Checks};
+use crate::backend::fleet::{Delegate, Fleet};
+use crate::backend::projects::about_job;
+use crate::extract::{Body, LargeBody, Segment};
+use crate::reply::Reply;
+use crate::sse::sse;
+use crate::state::App;
+
+pub(crate) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new()
+        .routes(routes!(promote_job))
+        .routes(routes!(check_images))
+        .routes(routes!(pull_images))
+        .routes(routes!(list_follows))
+        .routes(routes!(follow_repository))
+        .routes(routes!(unfollow_repository))
+        .routes(routes!(label_node))
+        .routes(routes!(show_upgrade, begin_upgrade))
+        .routes(routes!(halt_upgrade))
+}
+
+fn fleet(app: &App) -> Result<&dyn Fleet, ApiError> {
+    app.backend.fleet().ok_or_else(|| {
+        ApiError::new(
+            codes::NOT_FOUND,
+            "this server updates neither images nor nodes",
+        )
+    })
+}
+
+fn delegate(caller: &Caller) -> Delegate {
+    Delegate {
+        name: caller.name().to_owned(),
+        is_local: caller.identity().proof.is_none(),
+    }
+}
+
+/// Continue a staged update
+#[utoipa::path(
+    post, path = "/v1/jobs/{id}/promote", operation_id = "promote_job", tag = "jobs",
+    params(("id" = String, Path, description = "Job name, ID or unique ID prefix")),
+    request_body = Promotion,
+    responses(
+        (status = 200, body = Changed, description = "The update continues"),
+        (status = 404, body = ApiError, description = "No such job"),
+        (status = 422, body = ApiError, description = "No stage awaits promotion"),
+    )
+)]
+async fn promote_job(
+    State(app): State<App>,
+    Segment(id): Segment,
+    Body(request): Body<Promotion>,
+) -> Reply<Json<Changed>> {
+    Ok(Json(fleet(&app)?.promote(id.parse()?, request.all).await?))
+}
+
+/// Compare the images of services and schedules with their registries
+///
+/// Each server-sent event is an ImageCheck.
+#[utoipa::path(
+    post, path = "/v1/images/check", operation_id = "check_images", tag = "jobs",
+    request_body = ImageQuery,
+    responses(
+        (status = 200, body = ImageCheck, content_type = "text/event-stream", description = "The images"),
+    )
+)]
+async fn check_images(
+    State(app): State<App>,
+    caller: Caller,
+    Body(query): Body<ImageQuery>,
+) -> Reply<impl IntoResponse> {
+    query
+        .project
+        .iter()
+        .try_for_each(|it| caller.require_project(it))?;
+    let is_wanted = move |project: &str| {
+        query.project.as_ref().is_none_or(|it| it == project) && caller.may_use(project)
+    };
+    Ok(sse(
+        fleet(&app)?.check_images(Box::new(is_wanted)).await?,
+        app.stop.clone(),
+    ))
+}
+
+/// Pull the images of jobs
+///
+/// Each server-sent event is an ImageCheck. The next `apply` of the jobs' projects through this node, within 30 minutes, deploys
+/// the images.
+#[utoipa::path(
+    post, path = "/v1/images/pull", operation_id = "pull_images", tag = "jobs",
+    request_body = PullImages,
+    responses(
+        (status = 200, body = ImageCheck, content_type = "text/event-stream", description = "The images"),
+        (status = 422, body = ApiError, description = "A job is invalid"),
+    )
+)]
+async fn pull_images(
+    State(app): State<App>,
+    caller: Caller,
+    LargeBody(request, _memory): LargeBody<PullImages>,
+) -> Reply<impl IntoResponse> {
+    let (mut checks, mut specs) = (Checks::new(&app, &caller), Vec::new());
+    for (at, job) in request.jobs.into_iter().enumerate() {
+        let spec = spec_from_request(job).map_err(|error| about_job(at, error))?;
+        caller.acts_on(&spec.project);
+        checks
+            .job(&spec)
+            .await
+            .map_err(|error| about_job(at, error))?;
+        specs.push(spec);
+    }
+    Ok(sse(fleet(&app)?.pull_images(specs), app.stop.clone()))
+}
+
+/// List the projects that follow a repository
+#[utoipa::path(
+    get, path = "/v1/follows", operation_id = "list_follows", tag = "jobs",
+    responses(
+        (status = 200, body = Answer<FollowView>, description = "Those that the caller may use"),
+    )
+)]
+async fn list_follows(State(app): State<App>, caller: Caller) -> Reply<Json<Answer<FollowView>>> {
+    let mut follows = fleet(&app)?.follows().await?;
+    follows.retain(|it| caller.may_use(&it.project));
+    Ok(Json(Answer::complete(follows)))
+}
+
+/// Keep a project equal to a git branch
+///
+/// Each commit is applied with the permissions that the caller has then.
+#[utoipa::path(
+    post, path = "/v1/projects/{name}/follow", operation_id = "follow_repository", tag = "jobs",
+    params(("name" = String, Path, description = "Project name")),
+    request_body = FollowRequest,
+    responses(
+        (status = 200, body = FollowView, description = "The settings are stored"),
+        (status = 422, body = ApiError, description = "A setting is invalid, or a member runs an older version"),
+    )
+)]
+async fn follow_repository(
+    State(app): State<App>,
+    caller: Caller,
+    Segment(project): Segment,
+    Body(request): Body<FollowRequest>,
+) -> Reply<Json<FollowView>> {
+    check_project_name(&project)?;
+    Ok(Json(
+        fleet(&app)?
+            .follow(project, Some(request), delegate(&caller))
+            .await?,
+    ))
+}
+
+/// Stop following a repository
+#[utoipa::path(
+    post, path = "/v1/projects/{name}/unfollow", operation_id = "unfollow_repository", tag = "jobs",
+    params(("name" = String, Path, description = "Project name")),
+    responses(
+        (status = 200, body = FollowView, description = "The former settings"),
+        (status = 404, body = ApiError, description = "The project follows no repository"),
+    )
+)]
+async fn unfollow_repository(
+    State(app): State<App>,
+    caller: Caller,
+    Segment(project): Segment,
+) -> Reply<Json<FollowView>> {
+    Ok(Json(
+        fleet(&app)?
+            .follow(project, None, delegate(&caller))
+            .await?,
+    ))
+}
+
+/// Change the labels of a node
+///
+/// The node stores the change. It grants a worker nothing.
+#[utoipa::path(
+    post, path = "/v1/nodes/{id}/labels", operation_id = "label_node", tag = "nodes",
+    params(("id" = String, Path, description = "Node name or ID prefix")),
+    request_body = LabelChange,
+    responses(
+        (status = 200, body = NodeLabels, description = "The node's labels"),
+        (status = 404, body = ApiError, description = "No such node"),
+        (status = 422, body = ApiError, description = "A label is invalid or reserved"),
+    )
+)]
+async fn label_node(
+    State(app): State<App>,
+    Segment(id): Segment,
+    Body(change): Body<LabelChange>,
+) -> Reply<Json<NodeLabels>> {
+    Ok(Json(fleet(&app)?.label(id, change).await?))
+}
+
+/// Get the state of the latest upgrade
+#[utoipa::path(
+    get, path = "/v1/upgrade", operation_id = "show_upgrade", tag = "nodes",
+    responses(
+        (status = 200, body = UpgradeView, description = "The state of each node"),
+        (status = 404, body = ApiError, description = "There was no upgrade"),
+    )
+)]
+async fn show_upgrade(State(app): State<App>) -> Reply<Json<UpgradeView>> {
+    Ok(Json(fleet(&app)?.upgrade().await?))
+}
+
+/// Upgrade all nodes, one at a time
+///
+/// Upload the packages first. Returns when this node has signed the upgrade.
+#[utoipa::path(
+    post, path = "/v1/upgrade", operation_id = "begin_upgrade", tag = "nodes",
+    request_body = UpgradeRequest,
+    responses(
+        (status = 200, body = UpgradeView, description = "The state of each node"),
+        (status = 422, body = ApiError, description = "A package is invalid"),
+    )
+)]
+async fn begin_upgrade(
+    State(app): State<App>,
+    caller: Caller,
+    Body(request): Body<UpgradeRequest>,
+) -> Reply<Json<UpgradeView>> {
+    caller.acts_on(Vec::from_iter(request.packages.keys().map(String::as_str)).join(", "));
+    Ok(Json(fleet(&app)?.begin_upgrade(request).await?))
+}
+
+/// Halt the latest upgrade
+#[utoipa::path(
+    post, path = "/v1/upgrade/halt", operation_id = "halt_upgrade", tag = "nodes",
+    responses(
+        (status = 200, body = UpgradeView, description = "The state of each node"),
+        (status = 404, body = ApiError, description = "There was no upgrade"),
+    )
+)]
+async fn halt_upgrade(State(app): State<App>, caller: Caller) -> Reply<Json<UpgradeView>> {
+    Ok(Json(
+        fleet(&app)?
+            .halt_upgrade(format!("{} cancelled it", caller.name()))
+            .await?,
+    ))
+}
