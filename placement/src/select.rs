@@ -43,6 +43,8 @@ pub enum Exclusion {
     Declined,
     #[error("one of its tasks is being moved off the node")]
     Vacated,
+    #[error("a staged update gives the node to another version")]
+    OtherStage,
     #[error("node has refused tasks although it reported free capacity")]
     Distrusted,
     #[error("node's Starling version is too old")]

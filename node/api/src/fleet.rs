@@ -52,6 +52,9 @@ pub struct ImageCheck {
     /// `NAME@sha256:DIGEST` in the registry, if it has responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub latest: Option<String>,
+    /// Whether a node has an image of this name. Only set if the registry has failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_on_node: bool,
     /// The failures, each with its node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<String>,
@@ -113,9 +116,15 @@ pub struct FollowView {
     pub commit: Option<String>,
     /// The jobs that commands have changed since then. The next poll restores them.
     pub drift: Vec<String>,
+    /// The services whose update is in progress, or awaits promotion.
+    pub updating: Vec<String>,
     /// The failure of the last poll, or of an update.
     pub error: Option<String>,
 }
+
+/// The last line of `apply-commit` if it has yet to remove jobs, and must run again.
+#[doc(hidden)]
+pub const DEFERRED: &str = "the removals wait for the updates";
 
 /// A commit ID as users see it.
 #[doc(hidden)]

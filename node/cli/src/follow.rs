@@ -1,22 +1,18 @@
-//! `starling follow`, and the internal command with which the daemon applies a commit.
+//! `starling follow`.
 
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
 use starling_api::fleet::{FollowRequest, FollowView, short_commit};
-use starling_api::{Client, Quantity, SOCKET_FILE};
-use starling_deploy::plan::Plan;
-use starling_deploy::{DEPENDENCY_TIMEOUT, Rollout};
+use starling_api::{Client, Quantity};
 use tokio::time::{Instant, sleep};
 
-use crate::apply::{FileArgs, deployer};
 use crate::connect::Connect;
 use crate::error::CliError;
 use crate::output::{self, Style, Tone};
 use crate::table::Rows;
-use crate::{files, units, values};
+use crate::{units, values};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum wait for the first poll.
@@ -138,6 +134,7 @@ async fn list(client: &Client, project: &str, json: bool) -> Result<ExitCode, Cl
         polled_at_ms,
         commit,
         drift,
+        updating,
         error,
         ..
     } in follows.items.clone()
@@ -145,6 +142,7 @@ async fn list(client: &Client, project: &str, json: bool) -> Result<ExitCode, Cl
         let (tone, state) = match polled_at_ms {
             _ if error.is_some() => (Tone::Bad, "failed".to_owned()),
             _ if !drift.is_empty() => (Tone::Busy, format!("drift: {}", drift.join(", "))),
+            _ if !updating.is_empty() => (Tone::Busy, format!("updating: {}", updating.join(", "))),
             None => (Tone::Busy, "pending".to_owned()),
             Some(_) => (Tone::Plain, "applied".to_owned()),
         };
@@ -186,67 +184,23 @@ async fn list(client: &Client, project: &str, json: bool) -> Result<ExitCode, Cl
     Ok(ExitCode::SUCCESS)
 }
 
-/// A commit whose files are in the current directory. `STARLING_TICKET` gives the permissions of a user.
-#[derive(Args, Debug)]
-pub struct CommitArgs {
-    data_dir: PathBuf,
-    project: String,
-    commit: String,
-    path: PathBuf,
-}
-
-pub async fn apply_commit(args: CommitArgs) -> Result<ExitCode, CliError> {
-    let ticket = std::env::var("STARLING_TICKET")
-        .map_err(|_| CliError::Usage("apply-commit is an internal command".to_owned()))?;
-    let client = Client::unix(args.data_dir.join(SOCKET_FILE)).with_ticket(&ticket);
-    starling_jobfile::text_file::confine(Path::new("."))?;
-    // With the prefix, the name `-` is no special case.
-    let path = if args.path == Path::new("-") {
-        Path::new(".").join("-")
-    } else {
-        args.path
-    };
-    let mut file = FileArgs::of_project(path, args.project.clone())
-        .read(Some(&client))
-        .await?;
-    let refuse = |text: String| Err(CliError::Usage(text));
-    if file.wanted.jobs.is_empty() {
-        return refuse(format!(
-            "it defines no job; to stop all of them, run `starling down {}`",
-            args.project
+/// Warns that the next poll undoes a command, if the job's project follows a repository.
+pub(crate) async fn warn_of_poll(client: &Client, job: &str) {
+    // An older daemon follows nothing.
+    let follows = client
+        .follows()
+        .await
+        .map(|it| it.items)
+        .unwrap_or_default();
+    if follows.is_empty() {
+        return;
+    }
+    if let Ok(job) = client.job_without_tasks(job).await
+        && follows.iter().any(|it| it.project == job.summary.project)
+    {
+        let project = output::plain(&job.summary.project);
+        output::note(&format!(
+            "warning: {project} follows a repository, and the next poll undoes this; change the repository, or run `starling follow --stop -p {project}`"
         ));
     }
-    for one in &mut file.wanted.jobs {
-        let name = one.name().to_owned();
-        if name.is_empty() || one.job.project.as_ref() != Some(&args.project) {
-            return refuse(format!(
-                "each job needs a name and must belong to the project {}, unlike `{name}`",
-                args.project
-            ));
-        }
-        if one.builds().next().is_some() {
-            return refuse(format!(
-                "`{name}` has `build`, and a followed project builds nothing; push the image to a registry, and set `image`"
-            ));
-        }
-        if let Some((line, directory)) = &one.local {
-            return refuse(format!(
-                "{line}: `{directory}` is a directory of the checkout, which no node keeps; use `configs` for its files, or a named volume"
-            ));
-        }
-    }
-    let deployer = deployer(&client);
-    file.commit = Some(args.commit);
-    files::send_all(&client, file.prepare_files().await?).await?;
-    file.fit_and_store(deployer).await?;
-    let plan = Plan::make(deployer, &file, true).await?;
-    Rollout {
-        deployer,
-        file: &file,
-        within: DEPENDENCY_TIMEOUT,
-        detach: true,
-    }
-    .execute(&plan)
-    .await?;
-    Ok(ExitCode::SUCCESS)
 }

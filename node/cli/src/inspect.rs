@@ -427,10 +427,7 @@ fn request(page: &mut Page, spec: &JobRequest) {
             "ready",
             &spec.ready.as_ref().map(checks::ready).unwrap_or_default(),
         )
-        .fact(
-            "update",
-            &spec.update.as_ref().map(checks::update).unwrap_or_default(),
-        )
+        .fact("update", &checks::update(spec))
         .fact("after", &spec.after.join(", "))
         .fact("inputs", &spec.inputs.join(", "))
         .fact("networks", &networks)

@@ -20,6 +20,8 @@ mod certificates;
 mod chaos;
 mod classes;
 mod collect;
+#[doc(hidden)]
+pub mod commit;
 pub mod compose_share;
 pub mod connect;
 mod contexts;
@@ -28,7 +30,7 @@ pub mod error;
 mod events;
 mod exec;
 mod files;
-pub mod follow;
+mod follow;
 mod forward;
 mod history;
 mod images;

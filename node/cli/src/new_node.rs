@@ -17,13 +17,14 @@ use crate::upgrade::package_name;
 /// Time for which the token is valid. The installation comes between its issue and its use.
 const TOKEN_LIFETIME: &str = "30m";
 /// Prints the architecture, a private directory, and the programs that the machine has.
-const PROBE: &str = r#"set -e; arch=$(dpkg --print-architecture 2>/dev/null || uname -m); dir=$(mktemp -d)
+const PROBE: &str = r#"set -e
+[ -d /run/systemd/system ] || { echo "the machine does not run systemd; install and join it by hand" >&2; exit 1; }
+arch=$(dpkg --print-architecture 2>/dev/null || uname -m); dir=$(mktemp -d)
 echo "starling-probe $arch $dir $(command -v dpkg >/dev/null && echo dpkg) $(command -v starling >/dev/null && echo starling)""#;
 /// Runs as root in the directory, which has the token and any package.
 const INSTALL: &str = r#"set -e
 cd "$(dirname "$0")"
 PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin
-[ -d /run/systemd/system ] || { echo "the machine does not run systemd; install and join it by hand" >&2; exit 1; }
 if [ -e package.deb ]; then
     chmod 711 . && chmod 644 package.deb
     DEBIAN_FRONTEND=noninteractive apt-get install -qy -o DPkg::Lock::Timeout=120 ./package.deb || dpkg -i package.deb
@@ -183,7 +184,7 @@ fn install(
     version: &str,
     token: &str,
 ) -> Result<Health, CliError> {
-    let probed = machine.read("connect to", PROBE)?;
+    let probed = machine.read("log in to or use", PROBE)?;
     let line = probed
         .lines()
         .find_map(|it| it.strip_prefix("starling-probe "))
@@ -211,7 +212,7 @@ fn install(
         let (path, package) = choose(&packages, arch, programs.contains(&"dpkg"), version)
             .ok_or_else(|| {
                 CliError::Other(format!(
-                    "found no package for this {} machine; pass one with --package",
+                    "found no package for the machine's architecture, {}; pass one with --package, or put it in the current directory",
                     output::plain(arch)
                 ))
             })?;

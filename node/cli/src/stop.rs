@@ -30,7 +30,10 @@ pub(crate) async fn stop(args: StopArgs) -> Result<ExitCode, CliError> {
     let stopped = match resolve::job(&client, &args.id).await? {
         (job, Some(index)) => client.stop_task(&format!("{job}.{index}")).await?,
         (job, None) => match client.stop_job(&job).await {
-            Ok(stopped) => stopped,
+            Ok(stopped) => {
+                crate::follow::warn_of_poll(&client, &job).await;
+                stopped
+            }
             Err(error) => {
                 let jobs = resolve::per_node(&client, &job, error).await?;
                 stop_each(&client, job, &jobs).await?

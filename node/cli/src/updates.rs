@@ -114,6 +114,7 @@ pub(crate) struct UpdateFlags {
 pub(crate) async fn scale(args: ScaleArgs) -> Result<ExitCode, CliError> {
     let client = args.connect.client()?;
     let job = whole_job(&client, &args.job).await?;
+    crate::follow::warn_of_poll(&client, &job).await;
     let (changed, text) = match args.count {
         Replicas::Auto if !args.remove.is_empty() => {
             let text = format!("--remove needs a number of replicas instead of `{AUTO}`");
@@ -231,6 +232,7 @@ pub(crate) async fn roll_back(args: RollbackArgs) -> Result<ExitCode, CliError> 
         return Ok(ExitCode::SUCCESS);
     }
     let job = whole_job(&client, &args.job).await?;
+    crate::follow::warn_of_poll(&client, &job).await;
     let changed = match client.roll_back_job(&job).await {
         Err(error)
             if error.api().is_some_and(|it| it.code == codes::NOT_FOUND)

@@ -75,7 +75,7 @@ pub(crate) async fn upgrade(args: UpgradeArgs) -> Result<ExitCode, CliError> {
     }
     match failure(&view) {
         Some(reason) if waits => Err(CliError::Other(output::plain(&format!(
-            "the upgrade is halted: {reason}"
+            "the upgrade is halted: {reason}; to continue, run `starling upgrade` with the same or corrected packages"
         )))),
         None if waits && view.nodes.iter().all(|it| it.state != "done") => {
             Err(CliError::Other("no node was upgraded".to_owned()))
@@ -123,8 +123,13 @@ async fn watch(client: &Client, mut view: UpgradeView) -> Result<UpgradeView, Cl
     loop {
         for node in view.nodes.iter().filter(|it| it.state != "waiting") {
             let line = output::plain(&format!("{}: {}", node.node.label(), describe(node)));
-            if reported.insert(node.node.id.clone(), line.clone()).as_ref() != Some(&line) {
+            // The detail is missing while a node restarts.
+            if !reported
+                .get(&node.node.id)
+                .is_some_and(|it: &String| it.starts_with(&line))
+            {
                 output::note(&line);
+                reported.insert(node.node.id.clone(), line);
             }
         }
         let is_open =

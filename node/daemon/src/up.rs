@@ -42,7 +42,10 @@ pub(crate) fn up(args: UpArgs, extra: ExtraArgs) -> Result<ExitCode, CliError> {
     // A blocked thread, for example on a slow disk, must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_secs(1));
     let fallback = match result {
-        Ok(Shutdown::Exit(code)) => return Ok(code),
+        Ok(Shutdown::Exit(code)) => {
+            crate::upgrade::abandon_trial(&dir);
+            return Ok(code);
+        }
         Ok(Shutdown::Reload) => fallback::save(&dir),
         Err(error) => Some(fallback::after_failure(error)?),
     };

@@ -18,14 +18,14 @@ use starling_api::text::report;
 use starling_backend::{Cluster, append_action};
 use starling_cli::CliError;
 use starling_driver::reload;
-use starling_engine::upgrade::{LABEL, State, has_turn, participants};
+use starling_engine::upgrade::{LABEL, State, has_turn};
 use starling_engine::{Engine, Saved};
 use starling_wire::trust::{Action, EntryHash, Upgrade};
 use tokio::time::{Instant, sleep};
 
 use package::{Obstacle, Staged};
-pub(crate) use record::stored_label;
 use record::{Phase, Record};
+pub(crate) use record::{abandon_trial, stored_label};
 pub(crate) use watcher::{WatchArgs, watch};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -113,11 +113,15 @@ impl Upgrader {
         while let Some(Record { id, phase }) = Record::read(&self.dir) {
             self.publish(id, phase.state(), phase.detail());
             match phase {
-                Phase::Done | Phase::Failed(_) => break,
+                Phase::Done => break,
+                Phase::Failed(reason) => {
+                    tracing::warn!(%reason, "the last upgrade has failed, so the installed version runs");
+                    break;
+                }
                 _ if deadline < Instant::now() => self.conclude(id, Phase::Failed("the installation was interrupted; run `dpkg --configure -a` on a Debian node".to_owned())),
                 Phase::Trial { .. } if !reload::is_on_trial() => {
                     let cause = handle.notes().reload_error.take().map(|it| format!(" ({it})")).unwrap_or_default();
-                    self.conclude(id, Phase::Failed(format!("the new daemon did not keep running{cause}")));
+                    self.conclude(id, Phase::Failed(format!("the new daemon did not keep running{cause}; see the node's log")));
                 }
                 Phase::Trial { had_peers } => {
                     if handle.read(has_peers).await.is_ok_and(|has| has || !had_peers) {
@@ -129,6 +133,7 @@ impl Upgrader {
             sleep(POLL_INTERVAL).await;
         }
         if reload::is_on_trial() {
+            reload::end_trial();
             handle.restart().await;
             std::future::pending::<()>().await;
         }
@@ -140,7 +145,7 @@ impl Upgrader {
         let handle = &self.cluster.local.handle;
         while handle.roster().borrow().upgrade_halt().is_none() {
             let failed = move |engine: &Engine| {
-                let (all, gossip) = (participants(id, engine.gossip()), engine.gossip());
+                let (all, gossip) = (engine.upgrade_participants(id), engine.gossip());
                 let signer = all
                     .iter()
                     .find(|it| it.is_admin && it.is_live && it.state != State::Skipped)?;
@@ -173,7 +178,7 @@ impl Upgrader {
     async fn has_turn(&self, id: EntryHash) -> bool {
         let read = move |engine: &Engine| {
             engine.roster().upgrade_halt().is_none()
-                && has_turn(engine.gossip().me(), &participants(id, engine.gossip()))
+                && has_turn(engine.gossip().me(), &engine.upgrade_participants(id))
         };
         self.cluster.local.handle.read(read).await.unwrap_or(false)
     }
@@ -181,7 +186,9 @@ impl Upgrader {
     async fn take_part(&self, id: EntryHash, upgrade: &Upgrade, settled: Instant) {
         let handle = &self.cluster.local.handle;
         if Record::read(&self.dir).is_some_and(|it| it.id == id) {
-            return;
+            // The proxy of the trial exits after the start of this daemon.
+            sleep(RETRY_DELAY).await;
+            return package::remove_unused(&self.dir);
         }
         if !self.is_allowed {
             return self.publish(

@@ -412,6 +412,34 @@ impl Engine {
         self.owner.update_reason(job)
     }
 
+    /// The scheduled pulls that are due. A minority of the admins has none, because it would overrule the commands of the others.
+    #[doc(hidden)]
+    pub fn due_pulls(&self) -> Vec<(Arc<starling_wire::JobSpec>, u64)> {
+        let gossip = &self.gossip;
+        let mut due = self
+            .declarations()
+            .due_pulls(gossip, self.cluster_time(gossip.now()));
+        due.retain(|_| {
+            self.members
+                .reaches_half(gossip, |it| gossip.roster().is_admin(it))
+        });
+        due
+    }
+
+    /// The members' parts in an upgrade, in its order.
+    #[doc(hidden)]
+    pub fn upgrade_participants(
+        &self,
+        upgrade: starling_wire::trust::EntryHash,
+    ) -> Vec<crate::upgrade::Participant> {
+        crate::upgrade::participants(upgrade, &self.members, &self.gossip)
+    }
+
+    #[doc(hidden)]
+    pub fn stage_wait(&self, job: JobId) -> Option<&str> {
+        self.owner.stage_wait(job)
+    }
+
     /// Sets the peers with which a call is open. Call it before [`Input::LinkUp`], which may close other links.
     #[doc(hidden)]
     pub fn set_calling(&mut self, peers: impl IntoIterator<Item = NodeId>) {

@@ -113,10 +113,9 @@ impl Members {
             else {
                 continue;
             };
-            let labels = fixed
-                .labels
-                .iter()
-                .filter(|(key, _)| ["zone", LINK_LABEL].contains(&key.as_str()));
+            let labels = fixed.labels.iter().filter(|(key, _)| {
+                ["zone", LINK_LABEL, crate::upgrade::LABEL].contains(&key.as_str())
+            });
             let worker_labels =
                 Some(&fixed.labels).filter(|_| !gossip.roster().is_admin(&member.node));
             let (is_gone, has_left) = (!member.state.is_live(), member.state == MemberState::Left);
@@ -185,6 +184,17 @@ impl Members {
         let (date, differs) = gossip.date_of(&partner.node, now)?;
         (differs && self.rows.get(&partner.node)?.equal_clock == Some(partner.incarnation))
             .then_some(date)
+    }
+
+    /// Whether half of the selected members are reachable. Those that were shut down do not count.
+    pub(crate) fn reaches_half(&self, gossip: &Gossip, selects: impl Fn(&NodeId) -> bool) -> bool {
+        let present = self
+            .all(gossip)
+            .filter(|it| it.state != MemberState::Left && selects(&it.node));
+        present
+            .map(|it| if it.state.is_live() { 1 } else { -1 })
+            .sum::<i32>()
+            >= 0
     }
 
     /// The members that are not in the view. A partial view lacks live members too, so there are none then.

@@ -5,6 +5,7 @@ use starling_gossip::{Gossip, MemberState};
 use starling_wire::NodeId;
 use starling_wire::trust::EntryHash;
 
+use crate::members::Members;
 use crate::versions::knows_v16;
 
 /// The label with a node's state, after the beginning of the upgrade's hash.
@@ -58,9 +59,13 @@ pub struct Participant {
 }
 
 /// The members, in the order in which they are upgraded.
-pub fn participants(upgrade: EntryHash, gossip: &Gossip) -> Vec<Participant> {
+pub(crate) fn participants(
+    upgrade: EntryHash,
+    members: &Members,
+    gossip: &Gossip,
+) -> Vec<Participant> {
     let labels = State::ALL.map(|it| (it.label(upgrade), it));
-    let all = gossip.members().map(|member| {
+    let all = members.all(gossip).map(|member| {
         let label = member.fixed.and_then(|it| it.labels.get(LABEL));
         let state = labels.iter().find(|it| Some(&it.0) == label).map(|it| it.1);
         let is_older = member.fixed.is_some_and(|it| !knows_v16(it));

@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Maximum time for the new program to check the configuration.
@@ -37,6 +38,7 @@ impl Fallback {
 const INSTALLED: &str = "STARLING_INSTALLED_PROGRAM";
 /// The program that the next reload tries.
 static TRIAL: OnceLock<PathBuf> = OnceLock::new();
+static HAS_ENDED: AtomicBool = AtomicBool::new(false);
 /// The path of this program. An upgrade replaces the file, after which it cannot be read.
 static OWN: OnceLock<PathBuf> = OnceLock::new();
 
@@ -60,8 +62,20 @@ pub fn try_next(program: PathBuf) {
     TRIAL.get_or_init(|| program);
 }
 
+/// Makes the next reload return to the installed program. Until then, a program on trial reloads itself.
+pub fn end_trial() {
+    HAS_ENDED.store(true, Ordering::Relaxed);
+}
+
 /// The program that a reload executes.
 pub fn next_program() -> io::Result<&'static Path> {
+    if is_on_trial() {
+        if HAS_ENDED.load(Ordering::Relaxed) {
+            return installed_program();
+        }
+        installed_program()?;
+        try_next(std::env::current_exe()?);
+    }
     TRIAL.get().map_or_else(installed_program, |it| Ok(it))
 }
 

@@ -97,7 +97,7 @@ enum Command {
     #[command(hide = true, disable_help_flag = true)]
     ReadFile,
     #[command(hide = true)]
-    ApplyCommit(starling_cli::follow::CommitArgs),
+    ApplyCommit(starling_cli::commit::CommitArgs),
     /// Read a copy of a node's state
     #[command(hide = true)]
     CheckState {
@@ -231,7 +231,7 @@ fn dispatch(command: Command) -> Result<ExitCode, CliError> {
         Command::ReadFile => crate::internal_commands::read_file(),
         Command::ApplyCommit(args) => {
             starling_http::limit_process(4)?;
-            block_on(starling_cli::follow::apply_commit(args))
+            block_on(starling_cli::commit::apply_commit(args))
         }
         Command::CheckState { file } => {
             crate::upgrade::check_state(&file).map(|()| ExitCode::SUCCESS)

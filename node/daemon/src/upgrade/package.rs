@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub(super) struct Staged {
     pub(super) is_installed: bool,
 }
 
-/// Returns a program's output. The error has the end of its error output.
+/// Returns a program's output. The error has the beginning of its error output.
 async fn run(program: impl AsRef<OsStr>, args: &[&OsStr]) -> Result<String, String> {
     let mut command = Command::new(program);
     command.args(args).stdin(Stdio::null()).kill_on_drop(true);
@@ -63,7 +63,7 @@ async fn run(program: impl AsRef<OsStr>, args: &[&OsStr]) -> Result<String, Stri
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         false => Err(format!(
             "{:.300} ({})",
-            error.lines().rfind(|it| !it.is_empty()).unwrap_or_default(),
+            Vec::from_iter(error.split_whitespace()).join(" "),
             output.status
         )),
     }
@@ -136,10 +136,17 @@ async fn blocking<T: Send + 'static>(
         .map_err(io::Error::other)?
 }
 
-fn digest(file: &Path) -> io::Result<starling_wire::Digest> {
-    Ok(starling_content::pack(file)
-        .map_err(io::Error::other)?
-        .name())
+fn are_equal(one: &Path, other: &Path) -> io::Result<bool> {
+    let mut files = [fs::File::open(one)?, fs::File::open(other)?];
+    loop {
+        let mut parts = [Vec::new(), Vec::new()];
+        for (file, part) in files.iter_mut().zip(&mut parts) {
+            file.take(1 << 20).read_to_end(part)?;
+        }
+        if parts[0] != parts[1] || parts[0].is_empty() {
+            return Ok(parts[0] == parts[1]);
+        }
+    }
 }
 
 impl Staged {
@@ -220,7 +227,7 @@ impl Staged {
         }
         let (new, installed) = (program.clone(), reload::installed_program()?);
         // The running program differs from the installed one after an installation without a reload.
-        staged.is_installed = blocking(move || Ok(digest(&new)? == digest(installed)?)).await?
+        staged.is_installed = blocking(move || are_equal(&new, installed)).await?
             && Path::new("/proc/self/exe").canonicalize().is_ok();
         reload::check(&program)
             .await

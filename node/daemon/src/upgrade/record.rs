@@ -57,6 +57,16 @@ pub(crate) fn stored_label(data_dir: &Path) -> Option<(String, String)> {
     Record::read(&directory(data_dir)).map(|it| (LABEL.to_owned(), it.phase.state().label(it.id)))
 }
 
+/// Forgets a trial that a shutdown ends. The watcher then exits, and the node repeats the trial after its next start.
+pub(crate) fn abandon_trial(data_dir: &Path) {
+    let dir = directory(data_dir);
+    if Record::read(&dir).is_some_and(|it| matches!(it.phase, Phase::Trial { .. }))
+        && let Err(error) = fs::remove_file(dir.join(FILE))
+    {
+        tracing::warn!(%error, "cannot end the trial of the upgrade");
+    }
+}
+
 impl Record {
     pub(super) fn read(dir: &Path) -> Option<Self> {
         let text = fs::read_to_string(dir.join(FILE)).ok()?;

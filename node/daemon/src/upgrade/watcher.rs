@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time for the new daemon to start and to reach another node.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time in which a service manager restarts the daemon. Without one, the watcher does.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum wait for another user of dpkg.
 const LOCK_TIMEOUT: Duration = Duration::from_mins(10);
 const PROGRAMS: [&str; 3] = ["starling-runner", "starling-testnet", "starling"];
@@ -84,6 +84,8 @@ pub(crate) fn watch(args: &WatchArgs) -> Result<ExitCode, CliError> {
     let is_running = || daemon.is_some() && start_time(args.daemon) == daemon;
     let deadline = Instant::now() + START_TIMEOUT + Duration::from_secs(args.seconds);
     let (id, problem) = loop {
+        // A daemon that shuts down removes the record before it exits.
+        let has_exited = !is_running();
         // The old daemon ends the trial itself when it is back.
         let Some(Record {
             id,
@@ -92,8 +94,11 @@ pub(crate) fn watch(args: &WatchArgs) -> Result<ExitCode, CliError> {
         else {
             return Ok(ExitCode::SUCCESS);
         };
-        if !is_running() {
-            break (id, "the new daemon did not keep running");
+        if has_exited {
+            break (
+                id,
+                "the new daemon did not keep running; see the node's log",
+            );
         } else if fs::metadata(args.dir.join(HEALTH_FILE))?.len() > args.seconds {
             Record {
                 id,

@@ -57,6 +57,11 @@ async fn labels_are_stored_and_divide_an_update_into_waves() {
             .all(|it| it.name == "node-1")
     );
     assert!(apply(2).await.ok().contains("unchanged"));
+    let health = world.client(0).job("p/agent").await.unwrap().summary.health;
+    assert!(
+        format!("{health:?}").contains("starling promote"),
+        "{health:?}"
+    );
     world.cli(1, &["promote", "p/agent"]).await.ok();
     let summary = world
         .job_when(0, "p/agent", |it| it.summary.running == 2)

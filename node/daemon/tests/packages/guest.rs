@@ -104,7 +104,7 @@ impl Lab {
                 "-accel",
                 "tcg,thread=multi",
             ])
-            .args(["-smp", "1", "-m", "1400M"])
+            .args(["-smp", "1", "-m", "2800M"])
             .arg("-serial")
             .arg(format!("file:{}", console.display()))
             .arg("-serial")

@@ -181,7 +181,8 @@ impl<'a> Tasks<'a> {
         match (update, trouble) {
             (Some(update), trouble) if ready > 0 || trouble.is_none() => {
                 let progress = format!("{} of {wanted} tasks updated", update.ready);
-                let cause = trouble.or_else(|| self.cause());
+                let wait = self.engine.stage_wait(job.id).map(str::to_owned);
+                let cause = wait.or(trouble).or_else(|| self.cause());
                 let cause = cause.map_or_else(String::new, |cause| format!("; {cause}"));
                 (JobCondition::Updating, Some(progress + &cause))
             }

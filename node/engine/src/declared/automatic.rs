@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use starling_gossip::{Gossip, MemberState};
+use starling_gossip::Gossip;
 use starling_wire::declared::{Entry, Follow, Name, Revision, Service};
 use starling_wire::schedule::Times;
 use starling_wire::{ImageId, JobSpec, NodeId, ResolvedImage, Time};
@@ -22,17 +22,6 @@ fn without_images(spec: &JobSpec) -> JobSpec {
     spec.containers_mut()
         .for_each(|it| it.resolved = ResolvedImage::default());
     spec
-}
-
-/// Whether half of the admins are reachable. A change on a smaller side would overrule the commands of the other.
-fn reaches_admins(gossip: &Gossip) -> bool {
-    let admins = gossip
-        .members()
-        .filter(|it| it.state != MemberState::Left && gossip.roster().is_admin(&it.node));
-    admins
-        .map(|it| if it.state.is_live() { 1 } else { -1 })
-        .sum::<i32>()
-        >= 0
 }
 
 impl Declarations {
@@ -111,7 +100,7 @@ impl Declarations {
     }
 
     /// The definitions for which this node should ask the registries, each with its scheduled time in seconds since 1970.
-    pub fn due_pulls(&self, gossip: &Gossip, date: Time) -> Vec<(Arc<JobSpec>, u64)> {
+    pub(crate) fn due_pulls(&self, gossip: &Gossip, date: Time) -> Vec<(Arc<JobSpec>, u64)> {
         let now = date.as_millis() / 1_000;
         let due = self.services(None).filter_map(|service| {
             let spec = self.goal(service)?.spec;
@@ -126,12 +115,8 @@ impl Declarations {
                 Progress::Applied | Progress::Failed(_)
             );
             let acts = service.current.as_ref()?.actor == gossip.me();
-            (is_due
-                && is_settled
-                && acts
-                && service.count.value != Some(0)
-                && reaches_admins(gossip))
-            .then_some((spec, planned))
+            (is_due && is_settled && acts && service.count.value != Some(0))
+                .then_some((spec, planned))
         });
         due.collect()
     }

@@ -273,7 +273,9 @@ pub(super) async fn pull_with(
                 ));
             }
             Ok(None) => return Ok(()),
-            Ok(Some(Err(error))) => return Err(StartError::of(&what, &error)),
+            Ok(Some(Err(error))) => {
+                return Err(registries::explain(StartError::of(&what, &error), name));
+            }
             Ok(Some(Ok(step))) => {
                 if let Some(problem) = step.error_detail.and_then(|error| error.message) {
                     return failed(problem);

@@ -139,7 +139,7 @@ impl Containers {
         );
         let found = found.await.map_err(|_| LookupError::Timeout)?;
         let digest = found
-            .map_err(|error| StartError::of("", &error))?
+            .map_err(|error| registries::explain(StartError::of("", &error), name))?
             .descriptor
             .digest;
         let repository = name.rsplit_once(':').map_or(name, |it| it.0);

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use super::client::StartError;
 use bollard::auth::DockerCredentials;
 use data_encoding::BASE64;
 use futures::future::BoxFuture;
@@ -126,6 +127,23 @@ async fn credentials(
 /// The registry of an image, as `docker login` writes it.
 pub(super) fn registry(image: &str) -> &str {
     starling_wire::registry_host(image).unwrap_or(DOCKER_HUB)
+}
+
+/// Adds a remedy to a registry's refusal of credentials.
+pub(super) fn explain(error: StartError, image: &str) -> StartError {
+    match error {
+        StartError::Refused(text)
+            if ["no basic auth credentials", "unauthorized"]
+                .iter()
+                .any(|it| text.contains(it)) =>
+        {
+            let secret = starling_wire::secrets::registry_secret(image);
+            StartError::Refused(format!(
+                "{text}; store a valid USER:PASSWORD with `starling secret set PROJECT/{secret}`"
+            ))
+        }
+        other => other,
+    }
 }
 
 /// A registry's host name. Older Docker versions stored full URLs.

@@ -296,7 +296,15 @@ fn field(
             }
         }
         "x-update" => {
-            let keys = serde_json::from_value(json(node));
+            let mut keys = json(node);
+            for number in ["canary", "promote"] {
+                if let Some(value) = keys.get_mut(number)
+                    && let Some(parsed) = value.as_str().and_then(|it| it.parse::<u32>().ok())
+                {
+                    *value = parsed.into();
+                }
+            }
+            let keys = serde_json::from_value(keys);
             job.add_update_keys(
                 keys.map_err(|error| Fault::new(node.line, format!("`x-update`: {error}")))?,
             );

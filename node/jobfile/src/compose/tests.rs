@@ -608,3 +608,21 @@ fn a_floating_address_needs_a_service_with_a_port_on_all_addresses() {
         assert!(error.starts_with("f:7") && error.contains(cause), "{error}");
     }
 }
+
+#[test]
+fn x_update_takes_numbers_and_text() {
+    let text = "name: shop\nservices:\n  web:\n    image: x\n    restart: always\n    x-update: {canary: 2, promote: 90, pull: '0 4 * * *'}\n";
+    let job = parse(&[("compose.yaml", text)], Asked::default())
+        .unwrap()
+        .jobs
+        .remove(0)
+        .job;
+    let spec = spec_from_request(job).unwrap();
+    let options = spec.update_options().unwrap();
+    assert_eq!(
+        (options.canary, options.promote_ms, options.pull.is_some()),
+        (2, Some(90_000), true)
+    );
+    let wrong = text.replace("canary: 2", "canary: many");
+    assert!(parse(&[("compose.yaml", &wrong)], Asked::default()).is_err());
+}

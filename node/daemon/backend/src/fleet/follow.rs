@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_api::fleet::{FollowRequest, FollowView, short_commit};
+use starling_api::fleet::{DEFERRED, FollowRequest, FollowView, short_commit};
 use starling_api::{ApiError, Quantity, clipped, codes};
 use starling_engine::Engine;
 use starling_engine::declared::{Change, Declarations, FOLLOWS_LABEL, Progress};
@@ -100,8 +100,15 @@ pub(super) fn views(engine: &Engine, polls: &[FollowView]) -> Vec<FollowView> {
             (&it.project, it.since_ms, &it.node) == (project, view.since_ms, &view.node)
         };
         let poll = polls.iter().find(is_current).cloned().unwrap_or_default();
+        let updating = table
+            .services(Some(project))
+            .filter(|it| matches!(table.progress(it), Progress::Updating(_)));
+        view.updating = updating.map(|it| it.name.1.clone()).collect();
+        // A scheduled pull reports its own failure.
+        let applied = table.last_commit(project).map(|it| it.stamp);
         let failed = table
             .services(Some(project))
+            .filter(|it| Some(it.definition.stamp) <= applied)
             .find_map(|it| match table.progress(it) {
                 Progress::Failed(reason) => Some(format!(
                     "the update of {} was rolled back: {reason}",
@@ -207,10 +214,12 @@ impl Cluster {
             .map(Some)
     }
 
-    fn checkout_dir(&self, project: &str) -> PathBuf {
-        self.data_dir.join(DIRECTORY).join(
-            data_encoding::HEXLOWER.encode(&starling_wire::StaticHash::of(project.as_bytes()).0),
-        )
+    /// Each `follow` command has its own, so that it forgets the SSH host keys.
+    fn checkout_dir(&self, follow: &Follow) -> PathBuf {
+        let name = format!("{} {}", follow.stamp.at.as_millis(), follow.project);
+        self.data_dir
+            .join(DIRECTORY)
+            .join(data_encoding::HEXLOWER.encode(&starling_wire::StaticHash::of(name.as_bytes()).0))
     }
 
     pub(super) async fn poll_all(self, tickets: Tickets) {
@@ -241,8 +250,7 @@ impl Cluster {
                 let label = (!follows.is_empty() && git::is_installed()).then(|| "yes".to_owned());
                 notes.labels.insert(FOLLOWS_LABEL.to_owned(), label);
             }
-            let dirs =
-                BTreeSet::from_iter(follows.iter().map(|it| self.checkout_dir(&it.0.project)));
+            let dirs = BTreeSet::from_iter(follows.iter().map(|it| self.checkout_dir(&it.0)));
             if known.replace(dirs.clone()).as_ref() != Some(&dirs) {
                 let all = std::fs::read_dir(self.data_dir.join(DIRECTORY))
                     .into_iter()
@@ -278,7 +286,7 @@ impl Cluster {
         loop {
             let next = sleep(Duration::from_millis(repository.every_ms));
             let error = self
-                .poll_once(&follow.project, repository, &mut polls, &tickets)
+                .poll_once(&follow, repository, &mut polls, &tickets)
                 .await
                 .err();
             if let Some(error) = error.as_ref().filter(|_| error != view.error) {
@@ -315,11 +323,12 @@ impl Cluster {
     /// The error is a message for users.
     async fn poll_once(
         &self,
-        project: &str,
+        follow: &Follow,
         repository: &Repository,
         polls: &mut Polls,
         tickets: &Tickets,
     ) -> Result<(), String> {
+        let project = &*follow.project;
         let user = Delegate {
             name: repository.user.clone(),
             is_local: repository.is_local,
@@ -335,18 +344,20 @@ impl Cluster {
             .transpose()
             .map_err(|it| it.to_string())?;
         let checkout = Checkout {
-            dir: self.checkout_dir(project),
+            dir: self.checkout_dir(follow),
             repository,
             secret: secret.as_ref().map(|it| it.as_slice()),
             scratch: scratch.as_ref().map(|it| it.path()),
         };
-        let unreadable = |error| format!("cannot read the repository: {error}");
+        let unreadable =
+            |error: git::ProgramError| format!("cannot read the repository: {}", error.explain());
         let head = checkout.head().await.map_err(unreadable)?;
-        if let Some((intact, is_later)) = self.intact_commit(project).await
-            && ((is_later && intact == head)
-                || polls.applied == Some((head.clone(), Some(intact.clone()))))
+        let intact = self.intact_commit(project).await;
+        if intact
+            .as_ref()
+            .is_some_and(|it| polls.applied == Some((head.clone(), Some(it.0.clone()))))
         {
-            (polls.applied, polls.failed) = (Some((head, Some(intact))), None);
+            polls.failed = None;
             return Ok(());
         }
         let failed = polls.failed.take_if(|it| it.0 == head);
@@ -362,10 +373,20 @@ impl Cluster {
             .env("STARLING_TICKET", &ticket.text)
             .current_dir(files);
         apply
-            .args(["apply-commit", "--"])
+            .arg("apply-commit")
+            .args((intact == Some((commit.clone(), true))).then_some("--resume"))
+            .arg("--")
             .arg(data_dir)
             .args([project, &commit, &repository.path]);
-        if let Err(error) = git::run(&mut apply, APPLY_TIMEOUT).await {
+        let result = git::run(&mut apply, APPLY_TIMEOUT).await;
+        if result
+            .as_ref()
+            .is_ok_and(|it| it.trim_end().ends_with(DEFERRED))
+        {
+            (polls.applied, polls.failed) = (None, None);
+            return Ok(());
+        }
+        if let Err(error) = result {
             let error = format!("cannot apply commit {}: {error}", short_commit(&commit));
             let delay = failed.map_or(RETRY_DELAY.first, |it| RETRY_DELAY.after(it.3));
             polls.failed = Some((commit, error.clone(), Instant::now() + delay, delay));

@@ -27,7 +27,7 @@ const INHERITED: [&str; 9] = [
 ];
 const CREDENTIAL_HELPER: &str =
     r#"!f() { printf 'username=%s\npassword=%s\n' "$GIT_USER" "$GIT_PASSWORD"; }; f"#;
-const SSH: &str = r#"ssh -F /dev/null -o BatchMode=yes -o ConnectTimeout=20 -o IdentityAgent=none -o IdentitiesOnly=yes -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile=../known_hosts -i "$GIT_KEY""#;
+const SSH: &str = r#"ssh -F /dev/null -o BatchMode=yes -o ConnectTimeout=20 -o IdentityAgent=none -o IdentitiesOnly=yes -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile=../known_hosts -o "IdentityFile=\"$GIT_KEY\"""#;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProgramError {
@@ -39,6 +39,29 @@ pub(super) enum ProgramError {
     Failed(String),
     #[error("{0}")]
     Io(#[from] std::io::Error),
+}
+
+impl ProgramError {
+    /// The message of `git`, with a remedy for the common causes.
+    pub(super) fn explain(&self) -> String {
+        let text = self.to_string();
+        if text.contains("REMOTE HOST IDENTIFICATION HAS CHANGED") {
+            "the server's SSH host key has changed; if you expect that, run the `follow` command again".to_owned()
+        } else if [
+            "could not read Username",
+            "Authentication failed",
+            "Permission denied",
+        ]
+        .iter()
+        .any(|it| text.contains(it))
+        {
+            format!(
+                "{text}; store a valid password, token or key without a passphrase by `starling secret set`, and name it with --secret"
+            )
+        } else {
+            text
+        }
+    }
 }
 
 /// Runs a program without input. Returns its output, or the end of its error output.
@@ -137,7 +160,7 @@ impl Checkout<'_> {
             ("GIT_TERMINAL_PROMPT", "0"),
             ("GIT_ALLOW_PROTOCOL", "https:http:ssh:git"),
             ("GIT_SSH_COMMAND", SSH),
-            ("GIT_KEY", "/dev/null"),
+            ("GIT_KEY", "none"),
             ("LC_ALL", "C"),
         ]);
         // Without symbolic links, no path in the repository leads out of it.

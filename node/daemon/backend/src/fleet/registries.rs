@@ -81,14 +81,17 @@ struct Running {
     id: JobId,
     spec: JobSpec,
     hosts: Vec<NodeId>,
+    /// Those whose task has its image.
+    started: Vec<NodeId>,
 }
 
-/// For each architecture, the node that asks the registry, and a host of the job. Admins are preferred, because other
-/// nodes run the image that the node names.
+/// For each architecture, the node that asks the registry, and a host of the job. For a pull, admins are preferred, because
+/// other nodes run the image that the node names. Otherwise hosts are, because only they have the layers to compare.
 fn nodes_for(
     engine: &Engine,
     spec: &JobSpec,
     hosts: &[NodeId],
+    pulls: bool,
 ) -> BTreeMap<String, (NodeId, NodeId)> {
     let gossip = engine.gossip();
     let mut by_arch: BTreeMap<String, Vec<(NodeId, bool)>> = BTreeMap::new();
@@ -108,6 +111,7 @@ fn nodes_for(
     let choose = |(arch, nodes): (String, Vec<(NodeId, bool)>)| {
         let rank = |(node, suits): &&(NodeId, bool)| {
             (
+                !pulls && hosts.contains(node),
                 gossip.roster().is_admin(node),
                 hosts.contains(node),
                 *suits,
@@ -165,10 +169,13 @@ impl Cluster {
     async fn running(&self, reference: &str) -> Result<Running, ApiError> {
         let (id, owner) = self.find(&reference.parse()?).await?;
         let job = self.job_from(id, &owner, true).await?;
-        let hosts = job
+        let host = |task: &starling_api::TaskView| task.node.as_ref()?.id.parse().ok();
+        let hosts = job.tasks.iter().filter_map(host).collect();
+        let started = job
             .tasks
             .iter()
-            .filter_map(|it| it.node.as_ref()?.id.parse().ok())
+            .filter(|it| it.state == starling_api::TaskState::Running)
+            .filter_map(host)
             .collect();
         let mut request = job.spec;
         request.count = request.count.max(1);
@@ -189,7 +196,12 @@ impl Cluster {
                 .iter_mut()
                 .for_each(|it| it.resolved.ids = ids(&step.name));
         }
-        Ok(Running { id, spec, hosts })
+        Ok(Running {
+            id,
+            spec,
+            hosts,
+            started,
+        })
     }
 
     /// Compares one image of a job with its registry, on each architecture.
@@ -211,12 +223,12 @@ impl Cluster {
         );
         let nodes = self
             .local
-            .read(move |engine| nodes_for(engine, &wanted, &hosts))
+            .read(move |engine| nodes_for(engine, &wanted, &hosts, pulls))
             .await
             .unwrap_or_default();
         if nodes.is_empty() {
             check.errors.push(
-                "no reachable node of this version has a container runtime for the job".to_owned(),
+                "no reachable node meets the job's constraints, has a container runtime and runs 0.4.0 or later".to_owned(),
             );
         }
         let lookup = |asks_registry| ImageLookup {
@@ -257,12 +269,12 @@ impl Cluster {
                     repo_digest,
                     image: found,
                 }) => {
-                    let differs = own
-                        .as_ref()
-                        .zip(found.as_ref())
-                        .is_none_or(|(own, found)| !own.is_same(found));
+                    let differs = own.as_ref().is_none_or(|own| {
+                        own.repo_digest != repo_digest
+                            && found.as_ref().is_none_or(|it| !own.is_same(it))
+                    });
                     // A node that has never had the image runs nothing outdated.
-                    let runs = own.is_some() || running.is_none_or(|it| it.hosts.contains(&host));
+                    let runs = own.is_some() || running.is_none_or(|it| it.started.contains(&host));
                     states.push(if differs && runs {
                         Freshness::Outdated
                     } else {
@@ -284,11 +296,14 @@ impl Cluster {
                         .unwrap_or_default();
                     check
                         .errors
-                        .push(format!("{}: {}", name.label(), error.message));
+                        .push(format!("node {}: {}", name.label(), error.message));
                 }
             }
         }
         check.state = states.into_iter().max().unwrap_or_default();
+        if check.state == Freshness::Unknown {
+            check.is_on_node = !self.contents.find_images(image).await.0.is_empty();
+        }
         let (name, newer) = (name_of(spec), images.clone());
         let has_failed = move |engine: &Engine| {
             newer
@@ -405,13 +420,8 @@ impl Cluster {
         let (mut handled, mut pace) = (BTreeMap::new(), self.local.handle.pace());
         loop {
             pace.next(POLL_INTERVAL, false).await;
-            let due = |engine: &Engine| {
-                engine
-                    .declarations()
-                    .due_pulls(engine.gossip(), engine.cluster_time(engine.gossip().now()))
-            };
             let (due, responses) = (
-                self.local.read(due).await.unwrap_or_default(),
+                self.local.read(Engine::due_pulls).await.unwrap_or_default(),
                 Responses::default(),
             );
             handled.retain(|name, _| due.iter().any(|it| name_of(&it.0) == *name));

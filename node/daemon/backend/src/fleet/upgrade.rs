@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use starling_api::fleet::{NodeUpgrade, PackageName, UpgradeRequest, UpgradeView};
 use starling_api::{ApiError, codes};
 use starling_engine::trust::TrustCommand;
-use starling_engine::upgrade::{State, participants};
+use starling_engine::upgrade::State;
 use starling_engine::{Command, Engine};
 use starling_local::handle::Handle;
 use starling_views::views::node_ref;
@@ -30,7 +30,7 @@ fn no_upgrade() -> ApiError {
 /// Describes an upgrade that has failed, or that waits for a node which has disappeared.
 pub(crate) fn upgrade_problem(engine: &Engine) -> Option<String> {
     let (id, Upgrade { version, .. }) = engine.roster().upgrade()?;
-    let all = participants(*id, engine.gossip());
+    let all = engine.upgrade_participants(*id);
     let name =
         |it: &starling_engine::upgrade::Participant| node_ref(engine, &it.node).label().to_owned();
     let failed = all.iter().find(|it| it.state == State::Failed).map(name);
@@ -59,7 +59,7 @@ impl Cluster {
             let ((id, upgrade), mut view) = (engine.roster().upgrade()?, UpgradeView::default());
             (view.id, view.version) = (id.to_string(), upgrade.version.clone());
             view.halted = engine.roster().upgrade_halt().map(str::to_owned);
-            for it in participants(*id, engine.gossip()) {
+            for it in engine.upgrade_participants(*id) {
                 let (mut node, fixed) = (
                     NodeUpgrade::default(),
                     engine.gossip().member(&it.node).and_then(|it| it.fixed),

@@ -181,7 +181,13 @@ async fn a_project_follows_pushes_reverts_and_force_pushes_and_survives_its_poll
             .ok()
             .contains(&format!("(commit {})", &second[..10]))
     );
-    world.cli(at, &["scale", "shop/web", "2"]).await.ok();
+    assert!(
+        world
+            .cli(at, &["scale", "shop/web", "2"])
+            .await
+            .err
+            .contains("the next poll undoes this")
+    );
     let job = runs(&world, at, 3).await;
 
     let key = world.member(at).dir.join("node.key");
@@ -216,6 +222,41 @@ async fn a_project_follows_pushes_reverts_and_force_pushes_and_survives_its_poll
     assert_eq!(runs(&world, at, 3).await, job);
     world.cli(at, &["down", "shop"]).await.ok();
     assert_eq!(world.client(at).follows().await.unwrap().items, []);
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_commit_removes_jobs_only_after_its_updates_have_succeeded() {
+    if !has_programs(&["git", "nsenter"]) {
+        return;
+    }
+    let (world, port) = (World::of(1).await, free_port());
+    let repository = Repository::new(&world.root().join("git"));
+    let mut server = git_daemon(&world.root().join("git"), port, None);
+    let url = format!("git://127.0.0.1:{port}/shop");
+    let first = repository.commit(&(web(1) + &web(1).replace("web", "db")));
+    world
+        .cli(
+            0,
+            &[
+                "follow", &url, "--path", "deploy", "-p", "shop", "--every", "1s", "--detach",
+            ],
+        )
+        .await
+        .ok();
+    state(&world, 0, |it| it.commit.as_ref() == Some(&first)).await;
+    world
+        .job_when(0, "shop/web", |it| it.summary.running == 1)
+        .await;
+    repository.commit(&web(2).replace("sleep", "false").replace("100ms", "5s"));
+    fails_with(&world, 0, "rolled back").await;
+    assert_eq!(
+        world.client(0).job("shop/db").await.unwrap().summary.state,
+        JobState::Active
+    );
+    repository.commit(&web(3));
+    runs(&world, 0, 3).await;
+    server.kill().await.unwrap();
     world.end().await;
 }
 

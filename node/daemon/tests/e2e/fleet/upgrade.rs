@@ -112,7 +112,11 @@ async fn a_bad_package_stops_at_the_first_node_and_a_good_one_reaches_an_offline
         .iter()
         .position(|it| it.name == *name)
         .unwrap();
+    // A restart does not make a node forget the one that has disappeared.
     world.fleet.kill(first, true);
+    world.fleet.hang_up(2).await.unwrap();
+    restart(&mut world, 2).await;
+    upgrade_when(&world, 2, |it| it.nodes.iter().any(is_lost)).await;
     restart(&mut world, first).await;
     let view = upgrade_when(&world, 2, |it| it.halted.is_some()).await;
     assert_eq!(states(&view), ["failed", "skipped", "waiting"]);
@@ -158,5 +162,45 @@ async fn a_bad_package_stops_at_the_first_node_and_a_good_one_reaches_an_offline
         })
         .await;
     }
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_reload_continues_a_trial_and_a_shutdown_postpones_it() {
+    let mut world = World::with_timeouts(0, &[], "trial=1h").await;
+    let (root, program) = (world.root().to_owned(), world.root().join("starling"));
+    fs::copy(EXE, root.join("real")).unwrap();
+    fs::hard_link(root.join("real"), &program).unwrap();
+    world.fleet.set_program(&program);
+    world.fleet.add().await.unwrap();
+    world
+        .cli(0, &["upgrade", "--detach", &archive(&root, "good", "")])
+        .await
+        .ok();
+    let is_on_trial = async |world: &World, since| {
+        let node = world
+            .node_when(0, "node-0", SOON, |it| it.incarnation > since)
+            .await;
+        let running = fs::read_link(format!("/proc/{}/exe", world.member(0).pid().unwrap()));
+        (running.unwrap() == root.join("real"), node.incarnation)
+    };
+    let await_trial = async |world: &World| {
+        until("the trial has begun", SOON, async || {
+            Some(is_on_trial(world, 0).await)
+                .filter(|it| it.0)
+                .ok_or_else(String::new)
+        })
+        .await
+        .1
+    };
+    let before = await_trial(&world).await;
+    upgrade_when(&world, 0, |it| states(it) == ["installing"]).await;
+    let before = before.max(is_on_trial(&world, 0).await.1);
+    world.member(0).signal(rustix::process::Signal::USR2);
+    assert!(is_on_trial(&world, before).await.0);
+    world.fleet.hang_up(0).await.unwrap();
+    world.boot(0).await;
+    await_trial(&world).await;
+    assert_eq!(world.client(0).upgrade().await.unwrap().halted, None);
     world.end().await;
 }

@@ -128,11 +128,9 @@ impl<'a> Selector<'a> {
                     .at(id)
                     .any(|task| Some(task.job) == other)
             };
-            let restrictions = self.restrictions(&node);
             let standing = Standing {
-                is_served: restrictions.is_served
-                    || (job.spec.sharing.each_node
-                        && (runs(Some(job.id)) || runs(job.spec.replaces))),
+                is_served: job.spec.sharing.each_node
+                    && (runs(Some(job.id)) || runs(job.spec.replaces)),
                 has_data: match &self.with_data[..] {
                     [] => job.is_updating() && job.prefetch.hosts.contains_key(id),
                     nodes => nodes.contains(id),
@@ -142,7 +140,7 @@ impl<'a> Selector<'a> {
                 was_asked: asked.contains(id),
                 replicas: spread.as_ref().map(|it| it.rank(id)),
                 distance: sites.as_ref().map_or(0.0, |it| it.distance(id)),
-                ..restrictions
+                ..self.restrictions(&node)
             };
             (node, standing)
         });
@@ -207,7 +205,6 @@ impl<'a> Selector<'a> {
             has_failed_job: self.job.is_backed_off(&node.node, self.now),
             is_failing: self.scheduler.failing.avoids(&node.node, self.now),
             is_slow: self.is_slow(node),
-            is_served: self.job.is_foreign(&node.node, self.gossip),
             ..Standing::default()
         }
     }
@@ -228,6 +225,7 @@ impl<'a> Selector<'a> {
                 Exclusion::Unfit(Miss::Volume(volume.clone()))
             }
             Binding::Apart(_) => Exclusion::NoVolumes,
+            _ if self.job.is_foreign(node, self.gossip) => Exclusion::OtherStage,
             _ if lacks_data => Exclusion::AnonymousVolumes,
             _ if self.moves.awaits_replacement(self.job, node) => Exclusion::Vacated,
             _ if self.job.batch.avoids(node, self.now) => Exclusion::Declined,

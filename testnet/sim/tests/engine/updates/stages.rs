@@ -212,6 +212,12 @@ fn a_minority_does_not_pass_the_waves_that_it_cannot_reach() {
         )
         .unwrap();
     world.cut(&rings[2], &rings[..2].concat());
+    world.run_for(MINUTE);
+    // After a restart, the other nodes are not even in the view.
+    for node in &rings[2] {
+        world.kill(*node, false);
+    }
+    rings[2].iter().for_each(|it| world.boot(*it));
     world.run_for(3 * MINUTE);
     assert!(rings[2].iter().all(|it| !reached(&world, new).contains(it)));
     world.heal();

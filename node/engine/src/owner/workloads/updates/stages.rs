@@ -32,14 +32,7 @@ fn is_last(options: &UpdateOptions, stage: u32) -> bool {
 
 /// Whether half of the nodes are reachable. A smaller side would take its few nodes for whole waves.
 fn sees_half(ctx: &Ctx<'_>) -> bool {
-    let members = ctx
-        .gossip
-        .members()
-        .filter(|it| it.state != MemberState::Left);
-    members
-        .map(|it| if it.state.is_live() { 1 } else { -1 })
-        .sum::<i32>()
-        >= 0
+    ctx.members.reaches_half(ctx.gossip, |_| true)
 }
 
 /// Whether an update must wait because this node is in a minority.
@@ -114,6 +107,18 @@ fn next_nodes(job: &Job, old: Option<&Job>, options: &UpdateOptions, ctx: &Ctx<'
 }
 
 impl Owner {
+    /// The reason why a staged update does not continue, although none of its tasks is late.
+    pub(crate) fn stage_wait(&self, id: JobId) -> Option<&str> {
+        let has_ended = self
+            .workloads
+            .updates
+            .trials
+            .get(&id)
+            .is_some_and(|it| it.ended.is_some());
+        self.update_reason(id)
+            .filter(|it| has_ended || *it == MINORITY_WAIT)
+    }
+
     /// Saves and replicates the progress through the stages, and adjusts both versions.
     pub(super) fn note_staging(&mut self, id: JobId, staging: Staging, ctx: &mut Ctx<'_>) {
         let Some(job) = self.jobs.get_mut(&id) else {
