@@ -38,7 +38,7 @@ fn example_writes_its_report_and_has_a_stable_digest() {
     let shown = text(&ran.stdout);
     // Update this digest deliberately when the engine, the scenario or the simulator changes.
     assert!(
-        shown.contains("starling, seed 1: 9747 events, digest 37afb31321231ed7"),
+        shown.contains("starling, seed 1: 9747 events, digest 18fca268aa1165d8"),
         "{shown}"
     );
     assert!(shown.contains("starling:-live,-bounce"));

@@ -71,7 +71,7 @@ pub(super) fn note_health(dir: &Path) {
         .and_then(|mut it| it.write_all(b"."));
 }
 
-/// The start time of a process that has not exited. It tells the process from a later one with its ID.
+/// The start time of a process that has not exited. It distinguishes the process from a later one with its ID.
 fn start_time(pid: i32) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();

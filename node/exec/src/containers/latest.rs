@@ -147,7 +147,7 @@ impl Containers {
         if let Some(image) = find(client, &reference).await? {
             return Ok(describe(reference, Some(&image)));
         }
-        // The digest of an index also changes with the images of other architectures, so only a pull can tell.
+        // The digest of an index also changes with the images of other architectures, so only a pull shows a change.
         let known = client
             .docker
             .list_images(None::<bollard::query_parameters::ListImagesOptions>)

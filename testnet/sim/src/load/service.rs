@@ -103,7 +103,7 @@ struct Replica {
     speed: f64,
     /// One bit for each ingress that sends requests to it.
     reached_by: u64,
-    /// Whether every response is a server error, whatever the [`App`] says.
+    /// Whether every response is a server error, regardless of the [`App`].
     is_broken: bool,
     now: f64,
     /// The requests that need CPU.
