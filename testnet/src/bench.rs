@@ -1,6 +1,6 @@
 //! Benchmarks. `bench` measures real daemons on this machine from the outside, against baselines without Starling.
 //! `bench placement`, `bench sharing` and `bench targets` measure scheduling in virtual time. Results are in
-//! docs/measured.md.
+//! docs/internals/measured.md.
 
 mod best_effort;
 pub(crate) mod classes;

@@ -1,5 +1,5 @@
 //! Scenario files: a cluster, network, workload, faults and expectations, in TOML. The format is described in
-//! `scenarios/README.md`.
+//! `docs/experiments/scenarios.md`.
 //!
 //! [`load`] reads and validates everything that does not depend on a seed, including the files that the scenario
 //! references. [`Scenario::case`] generates a [`Case`] from a seed. An error names the file, line and key, and suggests

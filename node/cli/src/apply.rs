@@ -20,7 +20,7 @@ use crate::{bind_mounts, files, images, output, values, wait};
 /// Create or update jobs from a file
 ///
 /// Reads a Starling job file (TOML), a Compose file, or Kubernetes manifests. A job file defines one job, such as
-/// command = ["sleep", "60"], or several in [[job]] tables. For all keys and their defaults, see docs/job-keys.md.
+/// command = ["sleep", "60"], or several in [[job]] tables. For all keys and their defaults, see docs/reference/job-keys.md.
 /// Several Compose files are merged in order; several manifests or job files are applied together.
 /// Manifests are merged with those that the project has stored, as with kubectl.
 ///

@@ -183,9 +183,11 @@ fn unknown_field(error: &toml::de::Error, text: &str) -> Option<String> {
     }
     let known = names.into_iter().chain([JOB]).map(str::to_owned);
     let remedy = match nearest(&field, known) {
-        None => "see docs/job-keys.md for the valid keys".to_owned(),
-        Some(name) if name == JOB => "did you mean [[job]]? See docs/job-keys.md".to_owned(),
-        Some(name) => format!("did you mean `{name}`? See docs/job-keys.md"),
+        None => "see docs/reference/job-keys.md for the valid keys".to_owned(),
+        Some(name) if name == JOB => {
+            "did you mean [[job]]? See docs/reference/job-keys.md".to_owned()
+        }
+        Some(name) => format!("did you mean `{name}`? See docs/reference/job-keys.md"),
     };
     Some(format!("line {line}: unknown field `{field}`; {remedy}"))
 }
@@ -398,7 +400,7 @@ cpu = 1
                 "name = 'a'\n[[job]]\ncommand = ['x']\n",
                 ["line 1", "below [[job]]"],
             ),
-            ("zzz = 'a'\n", ["line 1", "docs/job-keys.md"]),
+            ("zzz = 'a'\n", ["line 1", "docs/reference/job-keys.md"]),
         ] {
             let shown = parse("job.toml", text).unwrap_err().to_string();
             for part in parts {

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/python.md and of the README."""
+"""Runs the examples of docs/batch/python.md and of the README."""
 
 import os
 import re
@@ -15,7 +15,7 @@ import yaml
 from conftest import TIMEOUT, processes_of, until
 
 ROOT = Path(__file__).parents[3]
-GUIDE, RAY = (ROOT / "docs/python.md").read_text().split("\n## Ray\n")
+GUIDE, RAY = (ROOT / "docs/batch/python.md").read_text().split("\n## Ray\n")
 # Ray finds its own address through the route to a public DNS server, even if the address is specified.
 LOOPBACK_ONLY = """
 from ray._private import services

@@ -42,13 +42,13 @@ pub fn samples() -> Vec<Vec<u8>> {
         include_str!("../../../node/jobfile/src/kube/tests/shop.yaml"),
     ];
     let pages = [
-        include_str!("../../../docs/containers.md"),
-        include_str!("../../../docs/ingress.md"),
-        include_str!("../../../docs/jobs.md"),
-        include_str!("../../../docs/names.md"),
-        include_str!("../../../docs/sharing.md"),
-        include_str!("../../../docs/task-groups.md"),
-        include_str!("../../../docs/updates.md"),
+        include_str!("../../../docs/services/containers.md"),
+        include_str!("../../../docs/services/ingress.md"),
+        include_str!("../../../docs/services/jobs.md"),
+        include_str!("../../../docs/services/discovery.md"),
+        include_str!("../../../docs/batch/sharing.md"),
+        include_str!("../../../docs/services/task-groups.md"),
+        include_str!("../../../docs/services/updates.md"),
     ];
     let blocks = pages.into_iter().flat_map(|page| page.split("```"));
     let examples = blocks.filter_map(|block| {

@@ -50,7 +50,7 @@ pub(crate) fn with_root<T>(
         let problem = error.message().lines().collect::<Vec<_>>().join(", ");
         at.error(
             format!("invalid TOML: {problem}"),
-            "see scenarios/README.md for the format",
+            "see docs/experiments/scenarios.md for the format",
         )
     })?;
     read(Table {
@@ -226,7 +226,10 @@ impl<'a> Value<'a> {
                 text: self.text,
                 inner,
             }),
-            _ => Err(self.wrong("is not a table", "see scenarios/README.md for its keys")),
+            _ => Err(self.wrong(
+                "is not a table",
+                "see docs/experiments/scenarios.md for its keys",
+            )),
         }
     }
 

@@ -241,7 +241,7 @@ fn the_pure_packages_touch_nothing_outside() {
 
 #[test]
 fn each_protection_of_the_threat_model_names_its_tests() {
-    let page = fs::read_to_string(root().join("docs/security.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/operate/security.md")).unwrap();
     let section = page.split("\n## ").find(|it| it.starts_with("Protections"));
     let rows = section.unwrap().lines().filter(|it| it.starts_with('|'));
     let files = ARROWS

@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 use serde_json::{Value, json};
 
-/// Service keys that Compose has resolved, or that `docs/compose.md` lists as harmless.
+/// Service keys that Compose has resolved, or that `docs/reference/compose.md` lists as harmless.
 const NOT_COMPARED: [&str; 12] = [
     "profiles",
     "env_file",

@@ -450,9 +450,10 @@ async fn a_restore_replaces_nothing_without_force_or_from_a_damaged_repository()
         .ok();
     assert!(notes(&world, 0, "earlier") == first);
 
-    let page =
-        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/backups.md"))
-            .unwrap();
+    let page = fs::read_to_string(
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/storage/backups.md"),
+    )
+    .unwrap();
     let commands = page
         .split("## Without Starling")
         .nth(1)

@@ -1,4 +1,4 @@
-//! Runs the Open MPI recipe of docs/gangs.md on three nodes in network namespaces, while batch work competes.
+//! Runs the Open MPI recipe of docs/batch/gangs.md on three nodes in network namespaces, while batch work competes.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -9,7 +9,7 @@ use starling_testing::has_programs;
 use crate::partitions::wires;
 use crate::world::{EXE, World, all_succeeded_once, program};
 
-const PAGE: &str = include_str!("../../../../docs/gangs.md");
+const PAGE: &str = include_str!("../../../../docs/batch/gangs.md");
 const NODES: usize = 3;
 /// Each rank contributes its number plus one, and prints the sum with the member that it runs in.
 const ALLREDUCE: &str = r#"

@@ -61,7 +61,7 @@ async fn a_replaced_fenced_writer_exits_and_its_replacement_continues() {
     let world = World::on(&wires, 3).await;
     let shared = world.root().join("shared");
     std::fs::create_dir(&shared).unwrap();
-    // The recipe of docs/recovery.md.
+    // The recipe of docs/operate/recovery.md.
     let script = format!(
         r#"cd {} || exit 9
         while sleep 0.1; do

@@ -10,7 +10,7 @@ use tokio::process::{Child, Command};
 
 use crate::world::{SOON, World, finish, start, temp_dir};
 
-const GUIDE: &str = include_str!("../../../../docs/batch.md");
+const GUIDE: &str = include_str!("../../../../docs/batch/batch.md");
 
 /// Starts a script in `dir`, in which `starling` talks to a member.
 pub(crate) fn script(world: &World, at: usize, dir: &Path, script: &str) -> Child {

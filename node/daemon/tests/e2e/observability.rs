@@ -162,7 +162,7 @@ async fn prometheus_scrapes_all_nodes_as_in_the_manual_and_the_dashboard_counts_
         world.root().join("prometheus.yml"),
     );
     fs::write(&token, api.token).unwrap();
-    let manual = include_str!("../../../../docs/watching.md");
+    let manual = include_str!("../../../../docs/operate/monitoring.md");
     let example = manual
         .split("```yaml\n")
         .nth(1)

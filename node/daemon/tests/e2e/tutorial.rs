@@ -1,4 +1,4 @@
-//! Runs the `sh` blocks of docs/tutorial.md in order, on three nodes in network namespaces.
+//! Runs the `sh` blocks of docs/start/tutorial.md in order, on three nodes in network namespaces.
 //!
 //! A `<!-- test: ... -->` comment above a block stands for something that the reader does by hand before it. The blocks
 //! marked `skip` install the package, which the `packages` tests cover.
@@ -120,7 +120,7 @@ async fn the_tutorial_app_keeps_its_data_through_a_power_failure() {
     if !has_programs(&PROGRAMS) {
         return;
     }
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/tutorial.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/start/tutorial.md");
     let page = fs::read_to_string(page)
         .unwrap()
         .replace("192.168.1.50", ADDRESS);

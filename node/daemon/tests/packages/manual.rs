@@ -43,12 +43,9 @@ fn root() -> PathBuf {
 /// The installation page, which must run first, and all other pages.
 fn pages() -> (PathBuf, Vec<PathBuf>) {
     let docs = root().join("docs");
-    let first = docs.join("installing.md");
-    let all = fs::read_dir(docs)
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
-    let is_page = |page: &PathBuf| page.extension().is_some_and(|kind| kind == "md");
-    let mut others: Vec<PathBuf> = all.filter(|page| *page != first && is_page(page)).collect();
+    let first = docs.join("start/installing.md");
+    let mut others = starling_testing::pages(&docs);
+    others.retain(|page| *page != first);
     others.push(root().join("README.md"));
     others.sort();
     (first, others)

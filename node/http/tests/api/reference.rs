@@ -12,12 +12,12 @@ const INTRODUCTION: &str = "# Job keys
 
 <!-- Generated from the API's types: STARLING_UPDATE=1 cargo test -p starling-http --test api reference -->
 
-These are all keys of a [job file](jobs.md), and of a job in the [API](api.md). A file holds the keys of one job, or several
+These are all keys of a [job file](../services/jobs.md), and of a job in the [API](api.md). A file holds the keys of one job, or several
 `[[job]]` tables and an optional `project`. A quantity is a number in the key's base unit (cores, bytes or seconds), or a string with a
 unit: `\"500m\"`, `\"64MiB\"`, `\"1h30m\"`.
 
 Editors that use Taplo, such as VS Code with Even Better TOML, complete and check a file whose first line is `#:schema job.schema.json`.
-Copy [job.schema.json](job.schema.json) next to the file.
+Copy [job.schema.json](../job.schema.json) next to the file.
 ";
 
 struct Schemas(Map<String, Value>);
@@ -159,7 +159,7 @@ fn the_generated_pages_are_up_to_date() {
     let schemas = Schemas::load();
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
     for (name, text) in [
-        ("job-keys.md", schemas.markdown()),
+        ("reference/job-keys.md", schemas.markdown()),
         ("job.schema.json", schemas.json_schema()),
     ] {
         if std::env::var_os("STARLING_UPDATE").is_some() {

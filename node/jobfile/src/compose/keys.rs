@@ -1,4 +1,4 @@
-//! The keys that the reader accepts without implementing them. `docs/compose.md` has the same lists. `NAME` stands for
+//! The keys that the reader accepts without implementing them. `docs/reference/compose.md` has the same lists. `NAME` stands for
 //! the name of a top-level entry.
 
 /// Keys that only describe something, and are skipped silently.

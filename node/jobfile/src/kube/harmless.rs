@@ -1,4 +1,4 @@
-//! The kinds, keys and annotations that may be ignored. A test compares these lists with `docs/kubernetes.md`.
+//! The kinds, keys and annotations that may be ignored. A test compares these lists with `docs/reference/kubernetes.md`.
 
 const NO_API: &str = "Starling has no Kubernetes API";
 /// Marks an entry that is ignored without a warning.
@@ -21,7 +21,7 @@ pub(super) const KINDS: [(&str, &str); 6] = [
     ),
     (
         "Certificate Issuer ClusterIssuer",
-        "the ingress obtains certificates itself; see docs/certificates.md",
+        "the ingress obtains certificates itself; see docs/services/certificates.md",
     ),
     (
         "SealedSecret ExternalSecret SecretStore ClusterSecretStore",
@@ -76,7 +76,7 @@ pub(super) const KEYS: [(&str, &str); 15] = [
     ),
     (
         "tls.certResolver tls.domains tls.store",
-        "ingress nodes use their own certificates, from ACME or their certificate directory; see docs/certificates.md",
+        "ingress nodes use their own certificates, from ACME or their certificate directory; see docs/services/certificates.md",
     ),
     (
         "spec.imagePullSecrets",

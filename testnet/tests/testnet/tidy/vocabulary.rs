@@ -84,13 +84,10 @@ fn rust_files() -> Vec<PathBuf> {
 }
 
 fn manual() -> Vec<PathBuf> {
-    let docs = fs::read_dir(root().join("docs"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
+    let docs = starling_testing::pages(&root().join("docs")).into_iter();
     let readmes = ARROWS.iter().map(|(dir, _)| *dir).chain(["."]);
     let all = docs.chain(readmes.map(|dir| root().join(dir).join("README.md")));
-    all.filter(|path| path.exists() && path.extension().is_some_and(|it| it == "md"))
-        .collect()
+    all.filter(|path| path.exists()).collect()
 }
 
 fn relative(path: &Path) -> String {

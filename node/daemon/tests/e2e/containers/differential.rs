@@ -11,7 +11,7 @@ use crate::world::{SOON, World, finish, starling, start, until};
 /// Each begins with `#### NAME`. `#! TEXT` names the warning of a known difference. The service `probe` prints what it
 /// observes, `done`, and whatever it observes when it is stopped.
 const PROJECTS: &str = include_str!("differential.yaml");
-const MANUAL: &str = include_str!("../../../../../docs/compose.md");
+const MANUAL: &str = include_str!("../../../../../docs/reference/compose.md");
 /// The files beside each project's Compose file.
 const FILES: [(&str, &str); 4] = [
     (".env", "FROM_FILE=dot\nEMPTY=\nNESTED=${FROM_FILE}-x\n"),

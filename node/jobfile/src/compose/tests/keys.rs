@@ -175,7 +175,7 @@ fn exactly_the_harmless_keys_have_no_effect() {
 
 #[test]
 fn the_manual_lists_the_harmless_keys() {
-    let manual = include_str!("../../../../../docs/compose.md");
+    let manual = include_str!("../../../../../docs/reference/compose.md");
     let section = manual
         .split("\n## ")
         .find(|it| it.starts_with("Harmless keys"))

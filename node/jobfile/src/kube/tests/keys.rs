@@ -10,7 +10,7 @@ use super::super::harmless::{self, ends_with};
 use super::{SHOP, read};
 use crate::compose::yaml::{self, Node, Value};
 
-const MANUAL: &str = include_str!("../../../../../docs/kubernetes.md");
+const MANUAL: &str = include_str!("../../../../../docs/reference/kubernetes.md");
 
 static KINDS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| documented("Kinds"));
 static KEYS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| documented("Keys"));

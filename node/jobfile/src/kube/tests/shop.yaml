@@ -1,4 +1,4 @@
-# Every key here must change the result, or be listed as harmless in docs/kubernetes.md.
+# Every key here must change the result, or be listed as harmless in docs/reference/kubernetes.md.
 apiVersion: v1
 kind: Namespace
 metadata: {name: shop}
