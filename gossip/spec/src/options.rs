@@ -102,7 +102,7 @@ fn write<T: Default + PartialEq + Serialize>(labels: &mut Labels, name: &str, va
 }
 
 fn invalid(problem: &str) -> SpecError {
-    SpecError::new("labels", problem, "see docs/services/containers.md")
+    SpecError::new("labels", problem, "see `starling docs services/containers`")
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

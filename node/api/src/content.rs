@@ -61,6 +61,9 @@ pub struct TaskResults {
     /// Why there is no content.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// If no file matched the job's patterns, the first files that the task's directory had.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unmatched: Vec<String>,
 }
 
 impl TaskResults {
@@ -84,6 +87,7 @@ impl TaskResults {
             size: 0,
             node: None,
             problem: Some(problem),
+            unmatched: Vec::new(),
         }
     }
 }

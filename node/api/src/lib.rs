@@ -100,6 +100,8 @@ pub use policy::{
     JobPriority, OverlapPolicy, PartitionPolicy, PullPolicy, ReconcilePolicy, RestartPolicy,
 };
 pub use quantity::Quantity;
+#[doc(hidden)]
+pub use request::On;
 pub use request::{
     BasicAuthRequest, FileEntry, FileRequest, ForwardAuthRequest, HealthRequest, InlineFile,
     ItemSource, JobRequest, MetricRequest, PathMatch, Reservation, RouteProtocol, RouteRequest,

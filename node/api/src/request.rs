@@ -4,6 +4,7 @@
 
 mod files;
 mod items;
+mod on;
 mod route;
 mod sizing;
 mod step;
@@ -23,6 +24,8 @@ use crate::{
 
 pub use files::{FileEntry, FileRequest, InlineFile};
 pub use items::ItemSource;
+#[doc(hidden)]
+pub use on::On;
 pub use route::{BasicAuthRequest, ForwardAuthRequest, PathMatch, RouteProtocol, RouteRequest};
 pub use sizing::{TargetRequest, TaskCount};
 pub use step::StepRequest;
@@ -337,7 +340,7 @@ pub struct JobRequest {
     /// which is `/run/secrets` in a container. Not for virtual machines. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<String>,
-    /// Glob patterns of output files, relative to the task directory (`out/*.csv`, `**`). Matching files are retained
+    /// Glob patterns of output files, relative to the task directory (`out/*.{csv,png}`, `**`). Matching files are retained
     /// when the task exits; `starling collect` downloads them. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub collect: Vec<String>,
@@ -358,8 +361,10 @@ pub struct JobRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub late: Option<Quantity>,
     /// With `each-node`, a service has one replica on every eligible node, including nodes that join later, and a
-    /// scheduled job runs on every eligible node. Default: `any-node`.
+    /// scheduled job runs on every eligible node. Any other value is the name of the only node that may run the tasks.
+    /// Default: `any-node`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
     pub on: Option<RunsOn>,
     /// Jobs of the same project to wait for before starting: `db` or `db:started` (all its tasks have started),
     /// `db:healthy` (all are ready) or `db:succeeded` (all have succeeded). Default: none.
@@ -447,8 +452,8 @@ pub struct HealthRequest {
     /// Path of an HTTP request to `port`. A status from 200 to 399 passes. Default: none; a TCP connection passes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
-    /// Time between checks, in seconds or with a unit (`500ms`, `1m`). Default: `30s`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Time between checks, in seconds or with a unit (`500ms`, `1m`). May be written `every`. Default: `30s`.
+    #[serde(default, alias = "every", skip_serializing_if = "Option::is_none")]
     pub interval: Option<Quantity>,
     /// Time after which a check fails, in seconds or with a unit. Default: `30s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

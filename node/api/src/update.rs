@@ -20,8 +20,8 @@ pub struct ReadyRequest {
     /// machines. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
-    /// Time between checks, in seconds or with a unit (`500ms`, `10s`). Default: `1s`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Time between checks, in seconds or with a unit (`500ms`, `10s`). May be written `interval`. Default: `1s`.
+    #[serde(default, alias = "interval", skip_serializing_if = "Option::is_none")]
     pub every: Option<Quantity>,
     /// Time after which a check fails, in seconds or with a unit. Default: `1s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

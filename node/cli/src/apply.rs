@@ -20,7 +20,7 @@ use crate::{bind_mounts, files, images, output, values, wait};
 /// Create or update jobs from a file
 ///
 /// Reads a Starling job file (TOML), a Compose file, or Kubernetes manifests. A job file defines one job, such as
-/// command = ["sleep", "60"], or several in [[job]] tables. For all keys and their defaults, see docs/reference/job-keys.md.
+/// command = ["sleep", "60"], or several in [[job]] tables. For all keys and their defaults, see `starling explain`.
 /// Several Compose files are merged in order; several manifests or job files are applied together.
 /// Manifests are merged with those that the project has stored, as with kubectl.
 ///
@@ -61,6 +61,9 @@ pub(crate) struct FileArgs {
     /// with its override file, starling.toml, job.toml or jobs.toml in the current directory]
     #[arg(short, long, value_name = "FILE")]
     file: Vec<PathBuf>,
+    /// Files or directories, as with --file
+    #[arg(value_name = "FILE", conflicts_with = "file")]
+    paths: Vec<PathBuf>,
     /// Read the variables of a Compose file from this file instead of .env; may be repeated
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
@@ -102,7 +105,7 @@ impl FileArgs {
             ignore: &self.ignore,
             ..Asked::default()
         };
-        let draft = Draft::read(&self.file, asked)?;
+        let draft = Draft::read(&[&self.file[..], &self.paths].concat(), asked)?;
         let state = match client {
             Some(client) => {
                 deployer(client)

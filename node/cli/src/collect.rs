@@ -209,6 +209,10 @@ impl Download<'_> {
             }
         };
         report.tasks += 1;
+        if files.is_empty() && report.unmatched.is_none() && !task.unmatched.is_empty() {
+            let names = task.unmatched.join(", ");
+            report.unmatched = Some(format!("no file matched; task {id} had {names}"));
+        }
         if !self.merge {
             self.into.directory(id).map_err(failed)?;
         }
@@ -275,6 +279,8 @@ struct Report {
     missing: u64,
     /// Number of tasks that were not merged because they have not succeeded.
     omitted: u64,
+    /// The files of the first task in which no file matched.
+    unmatched: Option<String>,
     /// The first problems.
     problems: Vec<String>,
 }
@@ -306,6 +312,15 @@ impl Report {
                 summary += &format!("; {}{rest}", output::count(number, noun));
             }
         }
-        [&self.problems[..], &[summary]].concat()
+        let hint = self
+            .unmatched
+            .iter()
+            .filter(|_| self.files + self.skipped + self.collisions == 0);
+        self.problems
+            .iter()
+            .chain([&summary])
+            .chain(hint)
+            .cloned()
+            .collect()
     }
 }

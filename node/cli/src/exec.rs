@@ -35,7 +35,7 @@ pub struct ExecArgs {
     #[arg(short, long)]
     tty: bool,
     /// Program and arguments
-    #[arg(last = true, required = true, value_name = "COMMAND")]
+    #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]
     command: Vec<String>,
     #[command(flatten)]
     connect: Connect,

@@ -1,10 +1,13 @@
 //! `starling logs`: print task output, and follow it across restarts and rescheduling.
 
+mod in_order;
+
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use starling_api::{
     ApiError, Client, ClientError, JobLogQuery, JobSummary, LogEntry, LogOptions, LogStream,
     Streamed, TaskRead, codes,
@@ -16,19 +19,24 @@ use crate::printer::Printer;
 use crate::reconnect::Reconnect;
 use crate::{output, resolve, runs};
 
+pub(crate) use in_order::in_order;
+
 /// Maximum number of tasks to follow at once.
 const MAX_FOLLOWED: u32 = 1000;
+/// Maximum number of jobs to follow at once. Each needs a connection.
+const MAX_FOLLOWED_JOBS: usize = 64;
 /// Delay before reopening a broken stream.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Print the output of a task or a job
+/// Print the output of a task, a job or a project
 ///
 /// A task's standard output and standard error go to the same streams of this command. With several tasks, each line
 /// starts with the task index. Discarded output is reported on standard error. For a scheduled job, prints the last
-/// run. For a job that runs once per node as NAME@NODE, NAME selects all of them.
+/// run. For a job that runs once per node as NAME@NODE, NAME selects all of them. For a project, each line
+/// starts with its job's name.
 #[derive(Args, Debug)]
 pub struct LogsArgs {
-    /// Task (JOB.INDEX) or job
+    /// Task (JOB.INDEX), job or project
     id: String,
     /// Keep streaming until the task finishes
     #[arg(short, long)]
@@ -39,7 +47,7 @@ pub struct LogsArgs {
     /// Show the previous attempt: the last one that ended and was or will be followed by another
     #[arg(short, long, conflicts_with = "follow")]
     previous: bool,
-    /// Show only lines written since this time: 10m, 08:30, 2026-12-20 or 2026-12-20T08:30
+    /// Show only lines written since this time, also by earlier versions of a service: 10m, 08:30, 2026-12-20 or 2026-12-20T08:30
     #[arg(long, value_name = "TIME", value_parser = crate::values::moment)]
     since: Option<u64>,
     /// Start each line with the time at which it was written
@@ -58,12 +66,28 @@ pub(crate) async fn logs(args: LogsArgs) -> Result<ExitCode, CliError> {
     let summary = match client.job_summary(&job).await {
         Ok(summary) => summary,
         Err(error) => {
-            let jobs = resolve::per_node(&client, &job, error).await?;
-            return print_each(&client, &jobs, index, &args).await;
+            return match resolve::per_node(&client, &job, error).await {
+                Ok(jobs) => print_each(&client, &jobs, index, &args).await,
+                Err(error) => {
+                    let jobs = resolve::project(&client, &args.id, error).await?;
+                    print_project(&client, jobs, &args).await
+                }
+            };
         }
     };
     if summary.schedule.is_none() {
-        return Ok(exit_code(print(&client, &summary, index, &args).await?));
+        let mut failed = false;
+        if args.since.is_some() && summary.update.is_some() && !resolve::is_id(&job) {
+            let all = client.jobs().await?.items;
+            for old in earlier_versions(&all, &summary, &args) {
+                if index.is_none_or(|index| index < old.count) {
+                    failed |= noted(print(&client, old, index, &args, false).await)?;
+                }
+            }
+        }
+        return Ok(exit_code(
+            print(&client, &summary, index, &args, false).await? || failed,
+        ));
     }
     let Some(last) = runs::last_run(&client, &summary.id).await? else {
         let job = output::plain(&job);
@@ -78,6 +102,64 @@ pub(crate) async fn logs(args: LogsArgs) -> Result<ExitCode, CliError> {
     print_each(&client, &jobs, index, &args).await
 }
 
+/// The other versions of a job that ran after the time of `--since`, oldest first. `all` are newest first.
+fn earlier_versions<'a>(
+    all: &'a [JobSummary],
+    job: &JobSummary,
+    args: &LogsArgs,
+) -> Vec<&'a JobSummary> {
+    let Some(since) = args
+        .since
+        .filter(|_| !args.previous && !job.name.is_empty())
+    else {
+        return Vec::new();
+    };
+    let is_earlier = |old: &&JobSummary| {
+        (&old.project, &old.name) == (&job.project, &job.name)
+            && old.id != job.id
+            && old.health().ended_at_ms.is_none_or(|end| end >= since)
+    };
+    all.iter().rev().filter(is_earlier).collect()
+}
+
+/// Prints the output of a project's jobs, except its schedules. With `--follow`, their lines are interleaved.
+async fn print_project(
+    client: &Client,
+    all: Vec<JobSummary>,
+    args: &LogsArgs,
+) -> Result<ExitCode, CliError> {
+    let mut jobs = resolve::current(all.clone());
+    jobs.retain(|job| job.schedule.is_none() && job.count > 0);
+    if args.follow && jobs.len() > MAX_FOLLOWED_JOBS {
+        let text = format!(
+            "cannot follow more than {MAX_FOLLOWED_JOBS} jobs at once; specify one as PROJECT/NAME"
+        );
+        return Err(CliError::Usage(text));
+    }
+    let all = &all;
+    let each = stream::iter(&jobs).map(|job| async move {
+        let mut failed = false;
+        for version in earlier_versions(all, job, args).into_iter().chain([job]) {
+            failed |= noted(print(client, version, None, args, true).await)?;
+        }
+        Ok::<_, CliError>(failed)
+    });
+    let each = each.buffer_unordered(if args.follow { MAX_FOLLOWED_JOBS } else { 1 });
+    Ok(exit_code(
+        each.try_collect::<Vec<_>>().await?.contains(&true),
+    ))
+}
+
+/// Reports a refusal as a failure of one job, so that an unreachable node does not hide the output of the others.
+fn noted(printed: Result<bool, CliError>) -> Result<bool, CliError> {
+    match printed {
+        Err(CliError::Client(ClientError::Refused(error))) => output::note(&describe(&error)),
+        Err(CliError::Other(text)) => output::note(&text),
+        printed => return printed,
+    }
+    Ok(true)
+}
+
 /// Prints the output of jobs one after another, with a heading for each if there are several.
 async fn print_each(
     client: &Client,
@@ -86,19 +168,12 @@ async fn print_each(
     args: &LogsArgs,
 ) -> Result<ExitCode, CliError> {
     if let [job] = jobs {
-        return Ok(exit_code(print(client, job, index, args).await?));
+        return Ok(exit_code(print(client, job, index, args, false).await?));
     }
     let mut failed = false;
     for job in jobs {
         output::note(&format!("==> {} <==", output::plain(&job.name)));
-        // One unreachable node must not hide the output of the others.
-        match print(client, job, index, args).await {
-            Err(CliError::Client(ClientError::Refused(error))) => {
-                output::note(&describe(&error));
-                failed = true;
-            }
-            printed => failed |= printed?,
-        }
+        failed |= noted(print(client, job, index, args, false).await)?;
     }
     Ok(exit_code(failed))
 }
@@ -113,12 +188,13 @@ async fn print(
     summary: &JobSummary,
     index: Option<u32>,
     args: &LogsArgs,
+    is_named: bool,
 ) -> Result<bool, CliError> {
     if index.is_some_and(|index| index >= summary.count) {
         let error = ApiError::not_found("task", &args.id);
         return Err(ClientError::Refused(error).into());
     }
-    let single = index.is_some() || summary.count == 1;
+    let single = !is_named && (index.is_some() || summary.count == 1);
     if args.follow && !single && summary.count > MAX_FOLLOWED {
         return Err(CliError::Usage(format!(
             "cannot follow {} tasks at once (maximum {MAX_FOLLOWED}); specify one task as {}.INDEX",
@@ -131,6 +207,16 @@ async fn print(
     options.since_ms = args.since;
     options.timestamps = args.timestamps;
     let is_from_start = args.tail.is_none() && args.since.is_none();
+    let name = if summary.name.is_empty() {
+        &summary.id
+    } else {
+        &summary.name
+    };
+    let mut printer =
+        Printer::new(args.json, !single, summary.count).with_timestamps(args.timestamps);
+    if is_named {
+        printer = printer.with_job(&summary.id, name);
+    }
     let mut reading = Reading {
         client,
         job: &summary.id,
@@ -138,7 +224,7 @@ async fn print(
         tail: args.tail,
         options,
         single,
-        printer: Printer::new(args.json, !single, summary.count).with_timestamps(args.timestamps),
+        printer,
         tasks: tasks
             .map(|index| (index, Read::new(is_from_start)))
             .collect(),
@@ -152,7 +238,7 @@ async fn print(
         ..
     } = reading.outcome;
     if let Some(first) = absent.filter(|_| args.previous && !found && !failed) {
-        let (job, first) = (output::plain(&args.id), describe(&first));
+        let (job, first) = (output::plain(name), describe(&first));
         return Err(CliError::Other(format!(
             "found no previous attempt of any task of job {job}\n  {first}"
         )));
@@ -162,17 +248,7 @@ async fn print(
 
 /// Streams one task's output until the task finishes. Returns false if some output was lost.
 pub(crate) async fn follow_one(client: &Client, job: &str, index: u32) -> Result<bool, CliError> {
-    let mut reading = Reading {
-        client,
-        job,
-        follow: true,
-        tail: None,
-        options: LogOptions::default(),
-        single: true,
-        printer: Printer::new(false, false, 1),
-        tasks: [(index, Read::new(true))].into(),
-        outcome: Outcome::default(),
-    };
+    let mut reading = Reading::of_task(client, job, index);
     reading.run().await?;
     Ok(!reading.outcome.lost)
 }
@@ -225,7 +301,22 @@ struct Outcome {
     absent: Option<ApiError>,
 }
 
-impl Reading<'_> {
+impl<'a> Reading<'a> {
+    /// Follows one task, and prints its output unchanged.
+    fn of_task(client: &'a Client, job: &'a str, index: u32) -> Self {
+        Self {
+            client,
+            job,
+            follow: true,
+            tail: None,
+            options: LogOptions::default(),
+            single: true,
+            printer: Printer::new(false, false, 1),
+            tasks: [(index, Read::new(true))].into(),
+            outcome: Outcome::default(),
+        }
+    }
+
     /// Prints the existing output and, with `follow`, new output until the tasks finish. After a reconnect it resumes
     /// without repeating output.
     async fn run(&mut self) -> Result<(), CliError> {

@@ -2,19 +2,39 @@
 
 use starling_api::NodeView;
 use starling_api::text::clock_off;
-use starling_placement::items;
+use starling_placement::{Capability, items, subnet};
+use starling_spec::labels;
 
 use crate::nodes::{containers, vms};
 use crate::output::{Page, Style};
 use crate::units;
 
+/// Whether a label only announces a feature of the node's version. `--json` has those.
+fn is_capability(key: &str) -> bool {
+    Capability::ALL.iter().any(|it| it.label == key)
+        || ["follows-repositories", "upgrade-state"].contains(&key)
+}
+
+fn is_built_in(key: &str) -> bool {
+    let derived = [
+        labels::INGRESS,
+        labels::INGRESS_LISTENERS,
+        labels::ISOLATION,
+        subnet::SUBNETS_LABEL,
+    ];
+    derived.contains(&key) || labels::check(key, "-").is_err()
+}
+
 pub(crate) fn node_page(node: &NodeView, style: Style) -> String {
     let of = |free: String, all: String| format!("{free} of {all} free");
-    let labels = node
-        .labels
-        .iter()
-        .filter(|(key, _)| !key.starts_with(items::LABEL_PREFIX))
-        .map(|(key, value)| format!("{key}={value}"));
+    let labels = |built_in: bool| {
+        let all = node
+            .labels
+            .iter()
+            .filter(|(key, _)| !key.starts_with(items::LABEL_PREFIX));
+        let all = all.filter(|(key, _)| is_built_in(key) == built_in && !is_capability(key));
+        Vec::from_iter(all.map(|(key, value)| format!("{key}={value}"))).join(" ")
+    };
     let resources = items::published(&node.labels)
         .map(|(name, ids)| format!("{name}={}", ids.collect::<Vec<_>>().join(",")));
     let draining = match &node.storage_fault {
@@ -45,7 +65,7 @@ pub(crate) fn node_page(node: &NodeView, style: Style) -> String {
         .fact("system", &format!("{} {}", node.os, node.arch))
         .fact("containers", &engine)
         .fact("vms", &monitor)
-        .fact("labels", &labels.collect::<Vec<_>>().join(" "))
+        .fact("labels", &labels(false))
         .fact("tasks", &node.running.to_string())
         .fact(
             "cpu",
@@ -71,6 +91,7 @@ pub(crate) fn node_page(node: &NodeView, style: Style) -> String {
         .fact("resources", &resources.collect::<Vec<_>>().join(" "))
         .fact("pressure", &pressure.join(", "))
         .fact("addresses", &node.addresses.join(" "))
+        .fact("built in", &labels(true))
         .fact("clock", &clock_off(node).unwrap_or_default())
         .fact("version", &node.version)
         .fact("seen", &format!("{} ago", units::span(node.record_age_ms)))

@@ -14,7 +14,8 @@ use crate::table::Rows;
 
 /// List the services and schedules whose registry has a newer image
 ///
-/// Downloads no layers. `starling apply --pull` deploys the newer images. Exits with 1 if a registry could not be asked.
+/// For a changed image, a node begins a pull and cancels it at the first missing layer, which a registry may count.
+/// `starling apply --pull` deploys the newer images. Exits with 1 if a registry could not be asked.
 #[derive(Args, Debug)]
 pub struct OutdatedArgs {
     /// Only this project

@@ -105,7 +105,7 @@ impl Style {
 const FACT: usize = 12;
 
 /// Breaks a text into lines of at most `width` characters, between words where that is possible.
-pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
+pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let width = width.max(FACT);
     if text.chars().count() <= width {
         return vec![text.to_owned()];
@@ -149,6 +149,13 @@ impl Page {
             style,
             text: String::new(),
         }
+    }
+
+    /// Adds the sentence with which a page starts, and an empty line.
+    pub(crate) fn lead(&mut self, sentence: &str) -> &mut Self {
+        let lines = wrap(&plain(sentence), self.style.width).join("\n");
+        let _ = writeln!(self.text, "{}\n", self.style.paint(Tone::Strong, &lines));
+        self
     }
 
     /// Adds a labelled value, unless it is empty.

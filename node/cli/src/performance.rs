@@ -242,8 +242,18 @@ pub(crate) fn why_page(
     let pending = pending.filter(|_| summary.pending > 0 || summary.count == 0);
     let waits_for = pending.and_then(|task| task.waits_for.as_deref());
     let mut page = Page::new(style);
-    page.fact("job", format!("{} {}", summary.id, summary.name).trim_end())
-        .fact("state", &summary.health().label)
+    let health = summary.health();
+    let target = view.target.as_ref().map(|it| self::summary(it, now_ms));
+    let cause = waits_for.map(|what| format!("a task waits for {what}"));
+    let cause = health
+        .reason
+        .or(cause)
+        .or(target)
+        .filter(|it| !it.is_empty());
+    let cause = cause.map_or_else(String::new, |it| format!(": {it}"));
+    page.lead(&format!("The job is {}{cause}.", health.label))
+        .fact("job", format!("{} {}", summary.id, summary.name).trim_end())
+        .fact("state", &health.label)
         .fact("tasks", &inspect::numbers(job))
         .fact("waits for", waits_for.unwrap_or_default());
     facts(&mut page, &job.spec, view, now_ms);

@@ -15,6 +15,8 @@ pub(crate) struct Printer {
     json: bool,
     /// Width of the index prefix, or `None` for no prefix.
     width: Option<usize>,
+    /// The job's ID and the text before the index, if several jobs share the output.
+    job: Option<(String, String)>,
     /// Lines that have not ended yet.
     rest: BTreeMap<(u32, bool), Vec<u8>>,
     /// Whether standard output and standard error of a single task are in the middle of a line.
@@ -29,6 +31,7 @@ impl Printer {
         Self {
             json,
             width: many.then_some(width),
+            job: None,
             rest: BTreeMap::new(),
             within: [false; 2],
             stamped: None,
@@ -41,12 +44,26 @@ impl Printer {
         self
     }
 
+    /// Starts each line with `NAME.INDEX`, and adds the job's ID to JSON.
+    pub(crate) fn with_job(mut self, id: &str, name: &str) -> Self {
+        self.width = Some(0);
+        self.job = Some((id.to_owned(), format!("{}.", output::plain(name))));
+        self
+    }
+
+    fn prefix(&self, index: u32, width: usize) -> String {
+        let name = self.job.as_ref().map_or("", |(_, name)| name);
+        format!("{name}{index:>width$} | ")
+    }
+
     pub(crate) fn take(&mut self, entry: &LogEntry) -> io::Result<()> {
         let (index, chunk, written_at_ms) =
             (entry.log.index, &entry.log.chunk, entry.written_at_ms);
         if self.json {
             #[derive(serde::Serialize)]
             struct Line<'a> {
+                #[serde(skip_serializing_if = "Option::is_none")]
+                job: Option<&'a str>,
                 index: u32,
                 #[serde(flatten)]
                 chunk: &'a LogChunk,
@@ -54,6 +71,7 @@ impl Printer {
                 written_at_ms: Option<u64>,
             }
             return output::json_line(&Line {
+                job: self.job.as_ref().map(|(id, _)| &**id),
                 index,
                 chunk,
                 written_at_ms,
@@ -80,7 +98,7 @@ impl Printer {
             None => return Ok(()),
         };
         let lines: Vec<u8> = rest.drain(..whole).collect();
-        write(is_error, &prefixed(index, width, &lines))
+        write(is_error, &prefixed(&self.prefix(index, width), &lines))
     }
 
     /// Terminates the current line, before a gap in the output.
@@ -93,7 +111,9 @@ impl Printer {
         }
         let rest = self.rest.remove(&(index, is_error)).unwrap_or_default();
         match self.width {
-            Some(width) if !rest.is_empty() => write(is_error, &prefixed(index, width, &rest)),
+            Some(width) if !rest.is_empty() => {
+                write(is_error, &prefixed(&self.prefix(index, width), &rest))
+            }
             _ => Ok(()),
         }
     }
@@ -130,11 +150,10 @@ fn with_time(time: &str, bytes: &[u8], mut continues: bool) -> Vec<u8> {
     text
 }
 
-/// Prefixes each line with the task index.
-fn prefixed(index: u32, width: usize, lines: &[u8]) -> Vec<u8> {
+fn prefixed(prefix: &str, lines: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(lines.len() + 16);
     for line in lines.split_inclusive(|byte| *byte == b'\n') {
-        text.extend_from_slice(format!("{index:>width$} | ").as_bytes());
+        text.extend_from_slice(prefix.as_bytes());
         text.extend_from_slice(line);
         if !line.ends_with(b"\n") {
             text.push(b'\n');
@@ -155,7 +174,7 @@ mod tests {
 
     #[test]
     fn lines_of_many_tasks_carry_the_index() {
-        let text = prefixed(7, 3, b"a\nb\nc");
+        let text = prefixed(&Printer::new(false, true, 1).prefix(7, 3), b"a\nb\nc");
         assert_eq!(
             String::from_utf8_lossy(&text),
             "  7 | a\n  7 | b\n  7 | c\n"

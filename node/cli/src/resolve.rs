@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use starling_api::{
-    ApiError, Client, ClientError, JobDetail, JobSummary, TaskView, ambiguous, clipped, codes,
+    ApiError, Client, ClientError, JobCondition, JobDetail, JobSummary, TaskView, ambiguous,
+    clipped, codes,
 };
 
 use crate::error::CliError;
@@ -60,14 +61,49 @@ pub(crate) async fn per_node(
         let found = projects.iter().map(|project| format!("{project}/{name}"));
         return Err(ClientError::Refused(ambiguous(&text, "use PROJECT/NAME", found)).into());
     }
-    // The list is newest first, and the sort is stable.
-    jobs.sort_by(|a, b| (&a.name, a.state.is_over()).cmp(&(&b.name, b.state.is_over())));
-    jobs.dedup_by(|a, b| a.name == b.name);
-    Ok(jobs)
+    Ok(current(jobs))
+}
+
+/// The jobs of a project, newest first, without the runs of schedules. Returns `error` if it is not `not_found`, or if the
+/// project has no jobs.
+pub(crate) async fn project(
+    client: &Client,
+    name: &str,
+    error: CliError,
+) -> Result<Vec<JobSummary>, CliError> {
+    if !matches!(&error, CliError::Client(ClientError::Refused(it)) if it.code == codes::NOT_FOUND)
+    {
+        return Err(error);
+    }
+    let mut jobs = client.jobs().await?;
+    jobs.items
+        .retain(|job| job.project == name && job.run_of.is_none());
+    if jobs.items.is_empty() {
+        return Err(error);
+    }
+    crate::ps::silent(&jobs.silent);
+    Ok(jobs.items)
+}
+
+/// Keeps one job of each name, in the order of the names: the newest unfinished one, or else the newest that was not
+/// replaced. `jobs` are newest first.
+pub(crate) fn current(mut jobs: Vec<JobSummary>) -> Vec<JobSummary> {
+    let name = |job: &JobSummary| {
+        (
+            job.name.clone(),
+            job.name.is_empty().then(|| job.id.clone()),
+        )
+    };
+    jobs.sort_by_cached_key(|job| {
+        let is_replaced = job.health().state == JobCondition::Replaced;
+        (name(job), job.state.is_over(), is_replaced)
+    });
+    jobs.dedup_by_key(|job| name(job));
+    jobs
 }
 
 /// Whether `text` is a full job ID.
-fn is_id(text: &str) -> bool {
+pub(crate) fn is_id(text: &str) -> bool {
     text.parse::<starling_types::JobId>().is_ok()
 }
 

@@ -1,6 +1,7 @@
 //! `starling run`: submit a job from the command line.
 
 pub(crate) mod batch;
+mod stdin;
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -8,9 +9,10 @@ use std::process::ExitCode;
 
 use clap::{ArgGroup, Args};
 use starling_api::{
-    Client, FileRequest, JobPriority, JobRequest, OverlapPolicy, PartitionPolicy, PullPolicy,
+    Client, FileRequest, JobPriority, JobRequest, On, OverlapPolicy, PartitionPolicy, PullPolicy,
     Quantity, ReconcilePolicy, RestartPolicy, RunsOn, TargetRequest, TaskCount, VmRequest,
 };
+use starling_deploy::items::{self, Separator};
 use starling_jobfile::compose;
 use starling_spec::CopyPolicy;
 
@@ -19,35 +21,11 @@ use crate::connect::Connect;
 use crate::error::CliError;
 use crate::{files, output, units, values, wait};
 
-const EXAMPLES: &str = "\
-Examples:
-  Run a command, stream its output and exit with its exit code:
-    starling run --wait -- uname -a
-
-  Run 20 tasks with resource limits, and retry failures:
-    starling run --count 20 --cpu 500m --memory 256MiB --restart on-failure -- sleep 10
-
-  Run a container as a service:
-    starling run --name web --image nginx:1.27 --port 8080:80 --restart always
-
-  Let the cluster choose the size and count that answer 95% of requests within 200 ms:
-    starling run --name web --image nginx:1.27 --publish web.lan=80 --restart always --target p95=200ms --count 1..8
-
-  Upload a file and download the result:
-    starling run --file data.csv --collect sorted.csv -- sort -o sorted.csv data.csv
-
-  Convert each photo in its own task, and download the results:
-    starling run --each-file 'photos/*.jpg' --collect '*.webp' -- convert {} {name}.webp
-
-  Run a command every night at 03:30:
-    starling run --name backup --schedule '30 3 * * *' -- /usr/local/bin/backup";
-
 /// Submit a job
 ///
 /// Runs a process, a container (--image) or a virtual machine (--vm) on the cluster, and prints the job ID. To submit
 /// jobs from a file, use `starling apply`.
 #[derive(Args, Debug)]
-#[command(after_help = EXAMPLES)]
 #[command(group(ArgGroup::new("machine").args(["vm", "kernel"]).multiple(true)))]
 #[command(group(ArgGroup::new("inside").args(["image", "vm", "kernel"]).multiple(true)))]
 pub struct RunArgs {
@@ -55,7 +33,7 @@ pub struct RunArgs {
     #[arg(long)]
     name: Option<String>,
     /// Project whose share and quota the job counts towards [default: none]
-    #[arg(long, value_name = "NAME")]
+    #[arg(short, long, value_name = "NAME")]
     project: Option<String>,
     /// Workload class under which the job's performance is learned [default: derived from the program and the name]
     #[arg(long)]
@@ -82,8 +60,8 @@ pub struct RunArgs {
     constraints: Vec<String>,
     /// Run on the node with this name; with each-node, a service or a scheduled job runs on every node [default:
     /// any-node]
-    #[arg(long, value_name = "NODE", value_parser = values::on)]
-    on: Option<values::On>,
+    #[arg(long, value_name = "NODE")]
+    on: Option<On>,
     /// Set an environment variable; KEY alone passes on the value from this shell; may be repeated
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = values::env)]
     env: Vec<(String, String)>,
@@ -133,7 +111,7 @@ pub struct RunArgs {
     /// Give each task a secret: NAME is a file in $STARLING_SECRETS, and NAME,env=VARIABLE a variable; may be repeated
     #[arg(long = "secret", value_name = "NAME[,OPTIONS]")]
     secrets: Vec<String>,
-    /// Wait for the job, then download the files that match this pattern (out/*.csv, **) to a directory named after
+    /// Wait for the job, then download the files that match this pattern (out/*.{csv,png}, **) to a directory named after
     /// each task; may be repeated
     #[arg(long = "collect", value_name = "GLOB")]
     collect: Vec<String>,
@@ -158,6 +136,12 @@ pub struct RunArgs {
     expose: Vec<u16>,
     #[command(flatten)]
     submitting: Submitting,
+    /// Read standard input to its end, and give it to each task. A container needs --entrypoint, and `sh` in its image
+    #[arg(long, conflicts_with_all = ["machine", "dir"])]
+    stdin: bool,
+    /// Wait for the job, and print the output of each task in the order of the items
+    #[arg(long, conflicts_with_all = ["json", "schedule"])]
+    print: bool,
     /// Program and arguments, run without a shell. Optional with --image; not allowed with --vm or --kernel
     #[arg(
         required_unless_present_any = ["image", "vm", "kernel"],
@@ -343,11 +327,16 @@ pub(crate) struct Submitting {
     pub(crate) into: PathBuf,
     #[command(flatten)]
     pub(crate) layout: crate::collect::Layout,
+    /// Whether to print the output of several tasks, instead of their progress.
+    #[arg(skip)]
+    pub(crate) print: bool,
 }
 
 pub(crate) async fn run(args: RunArgs) -> Result<ExitCode, CliError> {
     let mut submitting = args.submitting.clone();
-    submitting.wait |= !args.collect.is_empty();
+    submitting.wait |= args.print || !args.collect.is_empty();
+    submitting.print = args.print;
+    let (has_stdin, is_null) = (args.stdin, args.batch.null);
     let client = args.connect.client()?;
     let mut job = args.into_request();
     let is_mounted = |volume: &&String| {
@@ -363,6 +352,11 @@ pub(crate) async fn run(args: RunArgs) -> Result<ExitCode, CliError> {
         return Err(CliError::Usage(text));
     }
     batch::check(&job)?;
+    let mut contents = Vec::from_iter(stdin::attach(&mut job, has_stdin, submitting.wait)?);
+    if is_null {
+        contents.extend(items::prepare(&mut job, Some(Path::new("")), Separator::Null).await?);
+    }
+    files::send_all(&client, contents).await?;
     if let Some(text) = compose::gathered(&job) {
         output::note(&format!("warning: {}", output::plain(&text)));
     }
@@ -436,8 +430,8 @@ impl RunArgs {
             request.add_address(&address.to_string());
         }
         match self.on {
-            Some(values::On::Nodes(nodes)) => request.on = Some(nodes),
-            Some(values::On::Node(name)) => request.constraints.push(format!("name={name}")),
+            Some(On::Nodes(nodes)) => request.on = Some(nodes),
+            Some(On::Node(name)) => request.constraints.push(format!("name={name}")),
             None => {}
         }
         for (resource, amount) in self.sharing.request {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Args;
-use starling_api::{ClusterStatus, JobCondition, JobSummary};
+use starling_api::{Client, ClusterStatus, JobCondition, JobSummary, Problem};
 
 use crate::connect::Connect;
 use crate::error::CliError;
 use crate::output::{self, Page, Style, Tone};
-use crate::ps;
 use crate::table::Rows;
+use crate::{ps, resolve, units};
 
 /// Maximum numbers of problems and of projects on the screen.
 const MAX_ROWS: usize = 8;
@@ -21,6 +21,8 @@ const MAX_ROWS: usize = 8;
 /// or when it expires from the job history.
 #[derive(Args, Debug)]
 pub struct StatusArgs {
+    /// Show only this job or project, and its problems
+    name: Option<String>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -30,6 +32,9 @@ pub struct StatusArgs {
 
 pub(crate) async fn status(args: StatusArgs) -> Result<ExitCode, CliError> {
     let client = args.connect.client()?;
+    if let Some(name) = &args.name {
+        return status_of(&client, name, args.json).await;
+    }
     let status = client.status().await?;
     if args.json {
         output::json(&status)?;
@@ -38,6 +43,42 @@ pub(crate) async fn status(args: StatusArgs) -> Result<ExitCode, CliError> {
         output::line(&page(&status, &jobs, Style::of_stdout()))?;
     }
     Ok(ExitCode::from(u8::from(status.level.is_problem())))
+}
+
+async fn status_of(client: &Client, name: &str, json: bool) -> Result<ExitCode, CliError> {
+    #[derive(serde::Serialize)]
+    struct Selection {
+        jobs: Vec<JobSummary>,
+        problems: Vec<Problem>,
+    }
+    let (job, _) = resolve::job(client, name).await?;
+    let (jobs, project) = match client.job_summary(&job).await {
+        Ok(job) => (vec![job], None),
+        Err(error) => (
+            resolve::current(resolve::project(client, name, error.into()).await?),
+            Some(name),
+        ),
+    };
+    let mut problems = client.status().await?.problems;
+    problems.retain(|it| {
+        jobs.iter().any(|job| it.job.as_ref() == Some(&job.id))
+            || project.is_some() && it.project.as_deref() == project
+    });
+    // The cluster's list has a maximum length.
+    let is_bad = !problems.is_empty() || jobs.iter().any(|job| job.health().level.is_problem());
+    if json {
+        output::json(&Selection { jobs, problems })?;
+    } else {
+        output::line(&ps::jobs_table(&jobs, units::now_ms(), Style::of_stdout()))?;
+        for problem in problems {
+            output::line(&output::plain(&format!(
+                "{}: {}",
+                problem.level.name(),
+                problem.text
+            )))?;
+        }
+    }
+    Ok(ExitCode::from(u8::from(is_bad)))
 }
 
 pub(crate) fn page(status: &ClusterStatus, jobs: &[JobSummary], style: Style) -> String {

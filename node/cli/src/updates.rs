@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use starling_api::quantity::AUTO;
-use starling_api::{Changed, Client, JobState, TaskState, TaskView, codes};
+use starling_api::{Changed, Client, JobState, JobSummary, TaskState, TaskView, codes};
 use starling_spec::update::DEFAULT_STEP_TIMEOUT_MS;
 
 use crate::connect::Connect;
@@ -52,13 +52,14 @@ fn replicas(text: &str) -> Result<Replicas, String> {
     }
 }
 
-/// Restart all tasks of a job one after another, or one replica
+/// Restart a job one task at a time, a project, or one replica
 ///
 /// Performs a rolling update to the same specification, waiting for each new task to become ready. A single replica of a
-/// service is stopped first, and then started on any node. For a scheduled job, use `trigger`.
+/// service is stopped first, and then started on any node. For a scheduled job, use `trigger`. The services of a project
+/// restart one after another, oldest first, and a failure spares the remaining ones.
 #[derive(Args, Debug)]
 pub struct RestartArgs {
-    /// Job name or ID, or a task (JOB.INDEX)
+    /// Job name or ID, a task (JOB.INDEX) or a project
     job: String,
     #[command(flatten)]
     flags: UpdateFlags,
@@ -146,9 +147,37 @@ pub(crate) async fn scale(args: ScaleArgs) -> Result<ExitCode, CliError> {
 pub(crate) async fn restart(args: RestartArgs) -> Result<ExitCode, CliError> {
     let client = args.connect.client()?;
     match resolve::job(&client, &args.job).await? {
-        (job, None) => report(&client, &client.restart_job(&job).await?, args.flags).await,
+        (job, None) => match client.restart_job(&job).await {
+            Ok(changed) => report(&client, &changed, args.flags).await,
+            Err(error) => {
+                let jobs = resolve::project(&client, &job, error.into()).await?;
+                restart_project(&client, resolve::current(jobs), args.flags).await
+            }
+        },
         (job, Some(index)) => restart_task(&client, &job, index, args.flags).await,
     }
+}
+
+async fn restart_project(
+    client: &Client,
+    mut jobs: Vec<JobSummary>,
+    flags: UpdateFlags,
+) -> Result<ExitCode, CliError> {
+    jobs.retain(|job| job.state == JobState::Active && job.health().service && job.count > 0);
+    jobs.sort_by_key(|job| job.submitted_at_ms);
+    if jobs.is_empty() {
+        let text =
+            "the project has no running service; `starling start -p PROJECT` starts stopped ones";
+        return Err(CliError::Other(text.to_owned()));
+    }
+    for job in jobs {
+        output::note(&format!(
+            "restarting {}",
+            output::plain(&job.qualified_name())
+        ));
+        report(client, &client.restart_job(&job.id).await?, flags).await?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn restart_task(

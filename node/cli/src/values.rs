@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use starling_api::quantity::AUTO;
-use starling_api::{ApiError, Quantity, RunsOn, TargetRequest, TaskCount};
+use starling_api::{ApiError, Quantity, TargetRequest, TaskCount};
 use starling_placement::Constraint;
 use starling_units::parse_duration;
 
@@ -113,20 +113,6 @@ pub(crate) fn moment(text: &str) -> Result<u64, String> {
     millis.ok_or_else(|| {
         "expected an age (90s, 2h, 3days), a time of day (08:30) or a date (2026-12-20, 2026-12-20T08:30)".to_owned()
     })
-}
-
-/// The value of `run --on`.
-#[derive(Clone, Debug)]
-pub(crate) enum On {
-    Nodes(RunsOn),
-    /// The name of one node.
-    Node(String),
-}
-
-/// Parses `any-node`, `each-node` or a node name.
-pub(crate) fn on(text: &str) -> Result<On, String> {
-    let nodes = <RunsOn as clap::ValueEnum>::from_str(text, false).map(On::Nodes);
-    nodes.or_else(|_| node_name(text).map(On::Node))
 }
 
 /// An absolute path of a program.

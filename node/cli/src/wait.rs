@@ -199,7 +199,7 @@ async fn wait(
 ) -> Result<ExitCode, CliError> {
     let (job, json) = (&submitted.job, flags.json);
     let single = submitted.tasks == 1;
-    if !single || std::io::stderr().is_terminal() {
+    if !(single || flags.print) || std::io::stderr().is_terminal() {
         let tasks = output::count(submitted.tasks.into(), "task");
         output::note(&format!("job {job}: {tasks}"));
     }
@@ -210,13 +210,14 @@ async fn wait(
         match (single, json) {
             (true, false) => logs::follow_one(client, job, 0).await,
             (true, true) => Ok(true),
+            (false, _) if flags.print => logs::in_order(client, job, submitted.tasks).await,
             (false, _) => progress(client, std::slice::from_ref(job)).await,
         }
     });
     let mut interrupts = pin!(interrupts);
     // Whether the output was complete (once known), and whether the job has finished.
     let (mut whole, mut finished) = (None, false);
-    while !finished || single && whole.is_none() {
+    while !finished || (single || flags.print) && whole.is_none() {
         tokio::select! {
             ended = &mut end, if !finished => {
                 ended?;
@@ -232,7 +233,7 @@ async fn wait(
         output::json(&detail)?;
     }
     report_tasks(client, &detail).await;
-    if detail.summary.count > 1 {
+    if detail.summary.count > 1 && !(flags.print && code(&detail) == 0) {
         report_job(&detail.summary, start.elapsed());
     }
     if let Some(hint) = upload_hint(&detail) {

@@ -28,7 +28,7 @@ const MAX_LISTED: usize = 5;
 /// For a job with several tasks, a target, a range or `sleep_after`, shows whether the target is met, the CPU that it
 /// needs, the usage of each task, and the latest changes of size and count with their reasons.
 ///
-/// For a task, lists the scouts' offers and the candidate nodes. For each candidate it shows the score from cached gossip (SCORE),
+/// For a task, lists the scouts' offers and the candidate nodes. For each candidate, --verbose shows the score from cached gossip (SCORE),
 /// the score from the node's response if it was queried (LIVE), how many such tasks fit (FITS), the predicted
 /// performance with its source, and the reason for a refusal. For a finished task it also shows the actual run time.
 ///
@@ -41,6 +41,9 @@ pub struct WhyArgs {
     /// Explain the placement at a past time, if it is still retained: 2h (ago), 08:30, 2026-12-20T08:30
     #[arg(long, value_name = "TIME", value_parser = crate::values::moment)]
     at: Option<u64>,
+    /// Show the scores of the candidate nodes
+    #[arg(short, long)]
+    verbose: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -59,7 +62,7 @@ pub(crate) async fn why(args: WhyArgs) -> Result<ExitCode, CliError> {
             &client.why_at(&task, at).await?,
             &[],
             &PerformanceView::default(),
-            args.json,
+            &args,
         );
     }
     let task = match resolve::job(&client, &args.task).await? {
@@ -77,7 +80,7 @@ pub(crate) async fn why(args: WhyArgs) -> Result<ExitCode, CliError> {
     let allocations = allocations(&client, &why).await.unwrap_or_default();
     let (job, _) = why.task.split_once('.').unwrap_or_default();
     let noise = client.job_performance(job).await.unwrap_or_default();
-    show(&why, &allocations, &noise, args.json)
+    show(&why, &allocations, &noise, &args)
 }
 
 async fn whole_job(client: &Client, job: &JobDetail, json: bool) -> Result<ExitCode, CliError> {
@@ -125,7 +128,7 @@ fn show(
     why: &WhyView,
     allocations: &[AllocationsView],
     noise: &PerformanceView,
-    json: bool,
+    args: &WhyArgs,
 ) -> Result<ExitCode, CliError> {
     #[derive(Serialize)]
     struct Explanation<'a> {
@@ -138,7 +141,7 @@ fn show(
         #[serde(skip_serializing_if = "<[_]>::is_empty")]
         slows: &'a [StallView],
     }
-    if json {
+    if args.json {
         output::json(&Explanation {
             why,
             allocations,
@@ -150,6 +153,7 @@ fn show(
             why,
             allocations,
             noise,
+            args.verbose,
             units::now_ms(),
             Style::of_stdout(),
         ))?;
@@ -196,6 +200,7 @@ pub(crate) fn why_page(
     why: &WhyView,
     allocations: &[AllocationsView],
     noise: &PerformanceView,
+    is_verbose: bool,
     now_ms: u64,
     style: Style,
 ) -> String {
@@ -225,8 +230,8 @@ pub(crate) fn why_page(
     };
     let state = why.state.to_string();
     let mut page = Page::new(style);
-    page.fact("task", &why.task)
-        .fact("summary", &summary(why).unwrap_or_default())
+    page.lead(&sentence(why))
+        .fact("task", &why.task)
         .fact("state", if why.offered { "offered" } else { &state })
         .fact("waits for", why.waits_for.as_deref().unwrap_or_default())
         .fact("holds", &holds(allocations))
@@ -245,7 +250,10 @@ pub(crate) fn why_page(
         .fact("ran", &ran(why.ran_ms, why.unit_seconds, expected));
     performance::noise_facts(&mut page, noise);
     if !why.candidates.is_empty() {
-        page.block(&candidates(why, style));
+        page.block(&match is_verbose {
+            true => candidates(why, style),
+            false => verdicts(why, style),
+        });
     }
     if !why.history.is_empty() {
         let mut text = style.paint(Tone::Strong, "history");
@@ -281,7 +289,23 @@ fn offer(offer: &OfferView) -> String {
 /// Minimum ratio between two nodes for the difference to be given as the reason.
 const BETTER: f64 = 1.1;
 
-/// Summarizes the placement in one sentence: the main disadvantage of the best other node.
+/// The answer in one sentence.
+fn sentence(why: &WhyView) -> String {
+    let state = why.state;
+    match (&why.waits_for, summary(why)) {
+        (Some(what), _) => format!("The task waits for {what}."),
+        (None, _) if state == TaskState::Pending => "The task has not been placed yet.".to_owned(),
+        (None, Some(summary)) => format!("The task was placed {summary}."),
+        (None, None) if state == TaskState::Stopped => {
+            "The task was stopped or skipped.".to_owned()
+        }
+        (None, None) => format!(
+            "The task's state is {state}, and no reachable node has a record of its placement."
+        ),
+    }
+}
+
+/// Summarizes the placement: the main disadvantage of the best other node.
 fn summary(why: &WhyView) -> Option<String> {
     let of = |verdict| move |c: &&CandidateView| c.verdict == verdict;
     let chosen = why.candidates.iter().find(of(VerdictView::Chosen))?;
@@ -325,6 +349,27 @@ fn summary(why: &WhyView) -> Option<String> {
     Some(format!("on {here}, {because}"))
 }
 
+const fn tone(verdict: VerdictView) -> Tone {
+    match verdict {
+        VerdictView::Chosen => Tone::Good,
+        VerdictView::Refused | VerdictView::Silent => Tone::Bad,
+        VerdictView::RuledOut => Tone::Dim,
+        VerdictView::Outranked | VerdictView::NotAsked => Tone::Plain,
+    }
+}
+
+fn verdicts(why: &WhyView, style: Style) -> String {
+    let mut rows = Rows::new(&["CANDIDATE", "VERDICT", "~WHY"]);
+    for it in &why.candidates {
+        let reason = it.reason.clone().unwrap_or_default();
+        rows.row(
+            tone(it.verdict),
+            [it.node.label().to_owned(), it.verdict.to_string(), reason],
+        );
+    }
+    rows.render(style)
+}
+
 fn candidates(why: &WhyView, style: Style) -> String {
     let mut rows = Rows::new(&[
         "CANDIDATE",
@@ -338,12 +383,6 @@ fn candidates(why: &WhyView, style: Style) -> String {
         "~WHY",
     ]);
     for candidate in &why.candidates {
-        let tone = match candidate.verdict {
-            VerdictView::Chosen => Tone::Good,
-            VerdictView::Refused | VerdictView::Silent => Tone::Bad,
-            VerdictView::RuledOut => Tone::Dim,
-            VerdictView::Outranked | VerdictView::NotAsked => Tone::Plain,
-        };
         let live = parts(&candidate.live_parts);
         let cached = parts(&candidate.cached_parts);
         let live = if live.is_empty() || live == cached {
@@ -352,7 +391,7 @@ fn candidates(why: &WhyView, style: Style) -> String {
             format!("live: {live}")
         };
         rows.row(
-            tone,
+            tone(candidate.verdict),
             [
                 candidate.node.label().to_owned(),
                 candidate.verdict.to_string(),

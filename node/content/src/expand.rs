@@ -8,28 +8,35 @@ use std::path::{Path, PathBuf};
 
 use starling_spec::job::MAX_COUNT;
 
+use crate::glob::alternatives;
 use crate::items::too_many;
 use crate::{ContentError, Entry, Node, Pattern};
 
 /// Returns a directory, and the listing of the regular files below it that match `glob`. The directory is `beside`,
 /// unless the pattern leads out of it. Then it is the last directory before the first wildcard.
 pub(crate) fn expand(beside: &Path, glob: &str) -> Result<(PathBuf, Vec<Entry>), ContentError> {
-    let mut parts: Vec<&str> = glob.split('/').collect();
-    parts.retain(|part| !["", "."].contains(part));
-    parts.dedup_by(|one, other| (*one, *other) == ("**", "**"));
-    if parts.last() == Some(&"**") {
-        parts.push("*");
-    }
+    let mut parts = components(glob);
     let mut root = Path::new(".").join(beside);
     if glob.starts_with('/') || parts.contains(&"..") {
-        let fixed = parts.iter().position(|part| has_wildcard(part));
-        let fixed = fixed.unwrap_or_else(|| parts.len().saturating_sub(1));
         root.push(if glob.starts_with('/') { "/" } else { "" });
-        root.extend(parts.drain(..fixed));
+        while let [first, _, ..] = parts[..]
+            && !first.contains(['*', '?'])
+            && (!first.contains(['[', '{']) || root.join(first).is_dir())
+        {
+            root.push(parts.remove(0));
+        }
     }
-    let files = matching_files(&root, &parts)?;
+    let mut files = BTreeMap::new();
+    for alternative in alternatives(&parts.join("/")) {
+        let parts = components(&alternative);
+        if parts.contains(&"..") {
+            let problem = "`..` cannot follow a wildcard or stand in braces";
+            return Err(ContentError::Items(problem.to_owned()));
+        }
+        add_matching(&root, &parts, &mut files)?;
+    }
     if files.is_empty() {
-        let problem = "no file matches; the wildcards are `*`, `?` and `**`";
+        let problem = "no file matches; the wildcards are `*`, `?`, `**`, `[a-c]` and `{a,b}`";
         return Err(ContentError::Items(problem.to_owned()));
     }
     // Paths are ordered by component, so each directory precedes its entries.
@@ -51,14 +58,23 @@ pub(crate) fn expand(beside: &Path, glob: &str) -> Result<(PathBuf, Vec<Entry>),
     Ok((root, all.into_iter().map(entry).collect::<Result<_, _>>()?))
 }
 
-fn has_wildcard(part: &str) -> bool {
-    part.contains(['*', '?'])
+fn components(glob: &str) -> Vec<&str> {
+    let mut parts: Vec<&str> = glob.split('/').collect();
+    parts.retain(|part| !["", "."].contains(part));
+    parts.dedup_by(|one, other| (*one, *other) == ("**", "**"));
+    if parts.last() == Some(&"**") {
+        parts.push("*");
+    }
+    parts
 }
 
 /// Wildcards skip hidden names, and `**` does not follow symbolic links.
-fn matching_files(root: &Path, parts: &[&str]) -> Result<BTreeMap<PathBuf, Node>, ContentError> {
+fn add_matching(
+    root: &Path,
+    parts: &[&str],
+    files: &mut BTreeMap<PathBuf, Node>,
+) -> Result<(), ContentError> {
     let is_absent = |kind| matches!(kind, ErrorKind::NotFound | ErrorKind::NotADirectory);
-    let mut files = BTreeMap::new();
     let mut open = vec![(PathBuf::new(), parts)];
     while let Some((path, parts)) = open.pop() {
         let on_disk = root.join(&path);
@@ -77,7 +93,7 @@ fn matching_files(root: &Path, parts: &[&str]) -> Result<BTreeMap<PathBuf, Node>
             }
             continue;
         };
-        if !has_wildcard(part) {
+        if !part.contains(['*', '?', '[']) {
             open.push((path.join(part), rest));
             continue;
         }
@@ -103,7 +119,7 @@ fn matching_files(root: &Path, parts: &[&str]) -> Result<BTreeMap<PathBuf, Node>
             open.push((path, rest));
         }
     }
-    Ok(files)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -140,13 +156,15 @@ mod tests {
         let all: Vec<_> = files.into_iter().chain([("link.x", 2)]).map(file).collect();
         assert_eq!(items("**/*.x").unwrap(), all);
         assert_eq!(items("./a/*.x").unwrap(), [file(files[1])]);
-        for outside in [at("a/?.y").to_str().unwrap(), "a/../a/3.y"] {
+        assert_eq!(items("{a/b.x,[a-c]}/1.{x,z}").unwrap(), all[1..3]);
+        for outside in [at("a/[2-4].y").to_str().unwrap(), "a/../a/3.y"] {
             assert_eq!(items(outside).unwrap(), [file(("3.y", 2))]);
         }
         fs::write(dir.path().join(OsStr::from_bytes(b"\xff.z")), "").unwrap();
         assert!(items("*.x").is_ok());
         for (glob, problem) in [
             ("*.z", "UTF-8"),
+            ("{..,a}/*", "`..`"),
             ("no/*", "no file"),
             ("a", "no file"),
             ("", "no file"),

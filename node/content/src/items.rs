@@ -68,6 +68,22 @@ pub fn lines(text: &str) -> Result<Vec<&str>, ContentError> {
     }
 }
 
+/// Returns the items in a list in which each ends with a NUL byte. Empty items are skipped.
+#[doc(hidden)]
+pub fn terminated(text: &str) -> Result<Vec<&str>, ContentError> {
+    let refuse = |problem: &str| Err(ContentError::Items(problem.to_owned()));
+    let items = text.split('\0').filter(|item| !item.is_empty());
+    let items: Vec<&str> = items.take(MAX_COUNT as usize + 1).collect();
+    match items.len() {
+        0 => refuse("the list is empty"),
+        count if count > MAX_COUNT as usize => Err(too_many()),
+        _ if items.iter().any(|item| item.len() > MAX_LINE) => {
+            refuse("an item is longer than 32 KiB")
+        }
+        _ => Ok(items),
+    }
+}
+
 pub(crate) fn too_many() -> ContentError {
     ContentError::Items(format!(
         "too many items (maximum {MAX_COUNT}); submit several jobs"
@@ -104,7 +120,12 @@ impl ItemList {
         if list.kind == Kind::File {
             let text = String::from_utf8(bytes)
                 .map_err(|_| ContentError::Items("the list is not valid UTF-8".to_owned()))?;
-            let lines = lines(&text)?.into_iter().map(Box::from);
+            let split = if text.ends_with('\0') {
+                terminated
+            } else {
+                lines
+            };
+            let lines = split(&text)?.into_iter().map(Box::from);
             return Ok(Self(Source::Lines(lines.collect())));
         }
         let (mut files, mut end) = (Vec::new(), list.head as usize);
@@ -156,13 +177,13 @@ fn file_of(chunks: &[Chunk]) -> List {
 }
 
 /// A part of a text with placeholders.
-enum Part<'a> {
+pub(crate) enum Part<'a> {
     Text(&'a str),
     Placeholder(&'a str),
 }
 
 /// Splits a text at its placeholders. Doubled braces escape one, and `${name}` belongs to a shell.
-fn parts(mut text: &str) -> Vec<Part<'_>> {
+pub(crate) fn parts(mut text: &str) -> Vec<Part<'_>> {
     fn placeholder(text: &str) -> Option<(&str, &str)> {
         let found = text.strip_prefix('{')?.split_once('}');
         found.filter(|(name, _)| PLACEHOLDERS.contains(name))

@@ -31,6 +31,8 @@ mod overlay;
 mod pack;
 mod place;
 mod results;
+#[doc(hidden)]
+pub mod script;
 mod snapshot;
 mod staging;
 mod store;

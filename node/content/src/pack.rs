@@ -114,6 +114,13 @@ pub fn pack_matching(root: &Path, patterns: &[Pattern]) -> Result<Packed, Conten
     directory(root, kept)
 }
 
+/// The paths of the regular files in a directory tree, in order. Empty if the tree cannot be listed.
+pub(crate) fn file_names(root: &Path) -> Vec<String> {
+    let entries = walk(root, &|_| true).unwrap_or_default().into_iter();
+    let files = entries.filter(|entry| matches!(entry.node, Node::File(..)));
+    files.map(|entry| entry.path).collect()
+}
+
 /// Packs the files that match a glob pattern as the items of a job, and returns their number. A relative pattern starts
 /// at `beside`. Symbolic links are followed.
 pub fn pack_glob(beside: &Path, glob: &str) -> Result<(Packed, u32), ContentError> {
@@ -201,6 +208,10 @@ fn walk(root: &Path, wanted: &dyn Fn(&str) -> bool) -> Result<Vec<Entry>, Conten
 }
 
 impl Packed {
+    pub(crate) fn is_empty_directory(&self) -> bool {
+        self.list.kind == Kind::Folder && self.files.is_empty()
+    }
+
     fn begin(base: &Path, kind: Kind, mode: u32) -> Result<Self, ContentError> {
         let root = File::open(base).map_err(|error| ContentError::io("open", base, error))?;
         Ok(Self {

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use starling_spec::Epoch;
 use starling_types::{Digest, JobId, TaskId, Time, codec};
 
-use crate::{Pattern, Store, pack_matching};
+use crate::pack::file_names;
+use crate::{Packed, Pattern, Store, pack_matching};
 
 const RETENTION_PERIOD: Duration = Duration::from_secs(24 * 3600);
 /// Results may use the cache size divided by this.
@@ -19,6 +20,8 @@ const SHARE: u64 = 4;
 const MAX_RESULTS: usize = 200_000;
 /// Maximum size of a record in bytes.
 const MAX_RECORD: usize = 4096;
+/// Maximum total length of the names in [`Results::unmatched`], in bytes. A response has thousands of records.
+const MAX_UNMATCHED: usize = 200;
 
 /// The collected output files of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +36,9 @@ pub struct Results {
     /// Whether the task ran on another node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_copy: bool,
+    /// If no file matched, the first files that the directory had.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unmatched: Vec<String>,
 }
 
 impl Results {
@@ -169,6 +175,7 @@ impl ResultStore {
             at,
             kept: Ok(content),
             is_copy: true,
+            unmatched: Vec::new(),
         };
         self.put(task, results)
     }
@@ -182,20 +189,26 @@ impl ResultStore {
         patterns: &[String],
         at: Time,
     ) -> Result<(), String> {
-        let kept = self.store_files(directory, patterns);
+        let patterns: Vec<Pattern> = patterns.iter().map(|text| Pattern::new(text)).collect();
+        let packed = pack_matching(directory, &patterns).map_err(|error| error.to_string());
+        let is_empty = packed.as_ref().is_ok_and(Packed::is_empty_directory);
+        let kept = packed.and_then(|packed| self.store_files(&packed));
         let results = Results {
             epoch,
             at,
             kept: kept.clone(),
             is_copy: false,
+            unmatched: if is_empty {
+                first_files(directory)
+            } else {
+                Vec::new()
+            },
         };
         self.put(task, results).map_err(|error| error.to_string())?;
         kept.map(drop)
     }
 
-    fn store_files(&self, directory: &Path, patterns: &[String]) -> Result<(Digest, u64), String> {
-        let patterns: Vec<Pattern> = patterns.iter().map(|text| Pattern::new(text)).collect();
-        let packed = pack_matching(directory, &patterns).map_err(|error| error.to_string())?;
+    fn store_files(&self, packed: &Packed) -> Result<(Digest, u64), String> {
         let (size, bound) = (packed.list.size(), self.bound);
         if size > bound {
             return Err(format!(
@@ -225,6 +238,21 @@ impl ResultStore {
         }
         Ok(())
     }
+}
+
+/// The first files of a directory, and `…` if there are more.
+fn first_files(directory: &Path) -> Vec<String> {
+    let (mut names, mut length) = (file_names(directory), 0);
+    let fitting = names.iter().position(|name| {
+        length += name.len() + 2;
+        length > MAX_UNMATCHED
+    });
+    if let Some(fitting) = fitting {
+        names.truncate(fitting);
+        names.push("…".to_owned());
+        names.shrink_to_fit();
+    }
+    names
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use starling_jobfile::needs_client;
 use starling_types::Digest;
 
 use crate::DeployError;
+use crate::items::Separator;
 
 /// Replaces the paths and inline contents of a job's files and items by hashes, and returns the contents to upload. Relative paths
 /// start at `beside`. Without it, any path is an error.
@@ -18,7 +19,7 @@ pub async fn prepare(
     job: &mut JobRequest,
     beside: Option<&Path>,
 ) -> Result<Vec<Arc<Packed>>, DeployError> {
-    let mut contents = Vec::from_iter(crate::items::prepare(job, beside).await?);
+    let mut contents = Vec::from_iter(crate::items::prepare(job, beside, Separator::Line).await?);
     for file in job.all_files_mut() {
         let mut entry = match std::mem::replace(file, FileRequest::Short(String::new())) {
             FileRequest::Short(text) => from_short(&text, directory(beside, &text)?)?,

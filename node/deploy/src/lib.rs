@@ -18,7 +18,7 @@ mod down;
 pub mod files;
 mod images;
 mod isolation;
-mod items;
+pub mod items;
 mod merge;
 mod namesakes;
 mod networks;

@@ -12,7 +12,7 @@ use toml_parser::lexer::TokenKind;
 use crate::JobFileError;
 use crate::budget::{self, Budget, VALUE};
 use crate::compose::words;
-use crate::nearest::nearest;
+use crate::nearest::{nearest, synonym};
 use crate::validation::MAX_ERRORS;
 
 /// The table of a file with several jobs.
@@ -182,12 +182,12 @@ fn unknown_field(error: &toml::de::Error, text: &str) -> Option<String> {
         return Some(text);
     }
     let known = names.into_iter().chain([JOB]).map(str::to_owned);
-    let remedy = match nearest(&field, known) {
-        None => "see docs/reference/job-keys.md for the valid keys".to_owned(),
-        Some(name) if name == JOB => {
-            "did you mean [[job]]? See docs/reference/job-keys.md".to_owned()
-        }
-        Some(name) => format!("did you mean `{name}`? See docs/reference/job-keys.md"),
+    let is_job = known.clone().any(|name| name == "count");
+    let synonym = synonym(&field).filter(|_| is_job).map(str::to_owned);
+    let remedy = match synonym.or_else(|| nearest(&field, known)) {
+        None => "`starling explain` lists the valid keys".to_owned(),
+        Some(name) if name == JOB => "did you mean [[job]]?".to_owned(),
+        Some(name) => format!("did you mean `{name}`? See `starling explain {name}`"),
     };
     Some(format!("line {line}: unknown field `{field}`; {remedy}"))
 }
@@ -400,13 +400,37 @@ cpu = 1
                 "name = 'a'\n[[job]]\ncommand = ['x']\n",
                 ["line 1", "below [[job]]"],
             ),
-            ("zzz = 'a'\n", ["line 1", "docs/reference/job-keys.md"]),
+            ("zzz = 'a'\n", ["line 1", "`starling explain`"]),
+            ("replicas = 2\n", ["line 1", "`count`"]),
+            ("on = 'each_node'\n", ["line 1", "each-node"]),
         ] {
             let shown = parse("job.toml", text).unwrap_err().to_string();
             for part in parts {
                 assert!(shown.contains(part), "{part}: {shown}");
             }
             assert!(!shown.contains("expected one of"), "{shown}");
+        }
+    }
+
+    #[test]
+    fn a_key_accepts_the_spelling_of_its_flag_or_its_sibling() {
+        let job = |text| {
+            parse("job.toml", &format!("command = ['x']\n{text}"))
+                .unwrap()
+                .jobs
+        };
+        for (habit, usual) in [
+            ("on = 'attic'", "constraints = ['name=attic']"),
+            (
+                "ready = { port = 1, interval = 2 }",
+                "ready = { port = 1, every = 2 }",
+            ),
+            (
+                "health = { port = 1, every = 2 }",
+                "health = { port = 1, interval = 2 }",
+            ),
+        ] {
+            assert_eq!(job(habit), job(usual));
         }
     }
 

@@ -14,3 +14,18 @@ pub fn nearest(word: &str, known: impl Iterator<Item = String>) -> Option<String
         .max_by(|one, other| one.0.total_cmp(&other.0))
         .map(|(_, name)| name)
 }
+
+/// Returns the job key that other schedulers call `word`.
+pub fn synonym(word: &str) -> Option<&'static str> {
+    Some(match word {
+        "replicas" | "scale" | "instances" => "count",
+        "environment" => "env",
+        "args" | "cmd" => "command",
+        "working_dir" | "workdir" => "dir",
+        "depends_on" => "after",
+        "cron" => "schedule",
+        "node" => "on",
+        "namespace" => "project",
+        _ => return None,
+    })
+}

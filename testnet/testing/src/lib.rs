@@ -142,3 +142,30 @@ pub fn pages(dir: &Path) -> Vec<PathBuf> {
     found.sort();
     found
 }
+
+/// Fails unless the manual's page `reference/NAME.md` has this title and text. With `STARLING_UPDATE`, writes it first.
+#[track_caller]
+pub fn generated_page(name: &str, title: &str, text: &str) {
+    let note = "<!-- Generated: STARLING_UPDATE=1 .ci/test generated -->";
+    generated_file(
+        &format!("reference/{name}.md"),
+        &format!("# {title}\n\n{note}\n\n{text}"),
+    );
+}
+
+/// Like [`generated_page`], for any file below `docs/`.
+#[track_caller]
+pub fn generated_file(name: &str, text: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../docs")
+        .join(name);
+    let is_current = std::fs::read_to_string(&path).is_ok_and(|stored| stored == text);
+    if !is_current {
+        let remedy = "run this test with STARLING_UPDATE=1";
+        assert!(
+            env::var_os("STARLING_UPDATE").is_some(),
+            "docs/{name} is out of date; {remedy}"
+        );
+        std::fs::write(path, text).expect("the page can be written");
+    }
+}

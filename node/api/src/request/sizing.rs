@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{ObjectBuilder, OneOfBuilder as OneOf, Schema, Type};
 
+use crate::On;
 use crate::quantity::AUTO;
 use crate::update_keys::UpdateTable;
 use crate::{ApiError, JobRequest, MetricRequest, Quantity, clipped};
@@ -302,12 +303,18 @@ impl<'de> Deserialize<'de> for JobRequest {
                     progress,
                     addresses: Vec::new(),
                     update: None,
+                    on: None,
                 };
                 let mut request = JobRequest::deserialize(MapAccessDeserializer::new(&mut keys))?;
                 if let Some(count) = keys.count {
                     (request.count, request.max_count) = (count.min, count.max);
                 }
                 keys.addresses.iter().for_each(|it| request.add_address(it));
+                match keys.on {
+                    Some(On::Nodes(nodes)) => request.on = Some(nodes),
+                    Some(On::Node(name)) => request.constraints.push(format!("name={name}")),
+                    None => {}
+                }
                 if let Some(update) = keys.update {
                     update.apply(&mut request);
                 }
@@ -322,13 +329,14 @@ impl<'de> Deserialize<'de> for JobRequest {
     }
 }
 
-/// A job's table without `count`, `progress`, `address` and `update`, whose values it stores.
+/// A job's table without `count`, `progress`, `address`, `update` and `on`, whose values it stores.
 struct OtherKeys<M> {
     map: M,
     count: Option<TaskCount>,
     progress: Option<ProgressRequest>,
     addresses: Vec<String>,
     update: Option<UpdateTable>,
+    on: Option<On>,
 }
 
 #[derive(Deserialize)]
@@ -343,6 +351,7 @@ enum Key<K, V> {
     Progress(K),
     Address(K),
     Update(K),
+    On(K),
     Other(V),
 }
 
@@ -355,6 +364,7 @@ impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for KeySeed<K> {
             "progress" => Ok(Key::Progress(self.0)),
             "address" => Ok(Key::Address(self.0)),
             "update" => Ok(Key::Update(self.0)),
+            "on" => Ok(Key::On(self.0)),
             key => (self.0.deserialize(StrDeserializer::new(key))).map(Key::Other),
         }
     }
@@ -380,6 +390,9 @@ impl<'de, M: MapAccess<'de>> MapAccess<'de> for OtherKeys<M> {
                 }
                 Some(Key::Update(unused)) => {
                     (seed, self.update) = (unused, self.map.next_value()?);
+                }
+                Some(Key::On(unused)) => {
+                    (seed, self.on) = (unused, self.map.next_value()?);
                 }
                 Some(Key::Other(key)) => return Ok(Some(key)),
                 None => return Ok(None),

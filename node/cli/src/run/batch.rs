@@ -6,27 +6,29 @@ use std::path::Path;
 
 use clap::{ArgGroup, Args};
 use starling_api::{Client, ItemSource, JobRequest, Quantity};
-use starling_content::items::{ItemList, has_placeholder};
+use starling_content::items::ItemList;
+use starling_content::script::Script;
 use starling_content::{ContentError, List};
 use starling_spec::items::Array;
 
 use crate::error::CliError;
 use crate::{output, values};
 
-const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ash", "ksh", "zsh"];
-
 /// Flags that give each task an item, and that limit a batch job.
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Batch jobs")]
 #[command(group(ArgGroup::new("items").conflicts_with_all(["count", "machine"])))]
 pub(super) struct BatchArgs {
-    /// Run one task per file that matches this quoted pattern ('photos/**/*.jpg'), and upload the file to that task. In
+    /// Run one task per file that matches this quoted pattern ('photos/**/*.{jpg,png}'), and upload the file to that task. In
     /// CMD, {} is its path and {name} its name without the extension
     #[arg(long, value_name = "GLOB", group = "items")]
     each_file: Option<String>,
     /// Run one task per line of this file, or of standard input with `-`. In CMD, {} is the line
     #[arg(long, value_name = "FILE", group = "items")]
     each_line: Option<String>,
+    /// The items of --each-line end with NUL bytes, as `find -print0` writes them
+    #[arg(short = '0', long, requires = "each_line", conflicts_with_all = ["each_file", "array"])]
+    pub(super) null: bool,
     /// Run one task per number: 1-9,15, or 0-100:10 for every tenth. In CMD, {} is the number
     #[arg(long, value_name = "NUMBERS", group = "items")]
     array: Option<String>,
@@ -59,26 +61,22 @@ pub(super) fn check(job: &JobRequest) -> Result<(), CliError> {
         let is_data =
             |meta: std::fs::Metadata| meta.is_file() && meta.permissions().mode() & 0o111 == 0;
         let is_sibling = program.extension() == Path::new(glob).extension();
-        if !glob.contains(['*', '?']) && is_sibling && program.metadata().is_ok_and(is_data) {
+        if !glob.contains(['*', '?', '[', '{'])
+            && is_sibling
+            && program.metadata().is_ok_and(is_data)
+        {
             let text = "--each-file: the shell has expanded the pattern; quote it, as in --each-file '*.jpg'";
             return Err(CliError::Usage(text.to_owned()));
         }
     }
-    if (job.each_file.is_some() || job.each_line.is_some()) && has_item_in_script(&job.command) {
+    // The daemon checks the names of files. A script that is only `{}` is meant to run each line.
+    let is_command = job.command.last().is_some_and(|script| script == "{}");
+    if job.each_line.is_some() && !is_command && Script::find(&job.command).is_some() {
         output::note(
             "warning: the shell runs an item in its script as code; write \"$STARLING_ITEM\" instead of the placeholder",
         );
     }
     Ok(())
-}
-
-/// A script that is only `{}` is meant to run the item.
-fn has_item_in_script(command: &[String]) -> bool {
-    command.windows(3).any(|words| {
-        let is_shell = SHELLS.contains(&words[0].rsplit('/').next().unwrap_or_default());
-        let has_script = words[1].starts_with('-') && words[1].ends_with('c');
-        is_shell && has_script && words[2] != "{}" && has_placeholder(&words[2])
-    })
 }
 
 /// Returns a job's items, if it has any and the connected node stores them.
@@ -101,22 +99,4 @@ pub(crate) async fn items(client: &Client, job: &JobRequest) -> Option<ItemList>
         chunks.get(&chunk.hash).cloned().ok_or(ContentError::Stray)
     });
     items.ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_an_item_inside_a_script_is_a_risk() {
-        for (command, is_risk) in [
-            (&["/bin/bash", "-ec", "cat {}"][..], true),
-            (&["sh", "-c", "{}"], false),
-            (&["sh", "-c", "cat \"$1\"", "sh", "{}"], false),
-            (&["gzip", "-c", "in/{}"], false),
-        ] {
-            let words: Vec<String> = command.iter().map(|word| (*word).to_owned()).collect();
-            assert_eq!(has_item_in_script(&words), is_risk, "{command:?}");
-        }
-    }
 }

@@ -200,10 +200,11 @@ attic *      77777777  disk error  0.1.0    linux x86_64  -                -    
 
 #[test]
 fn reasons_as_a_page() {
-    let page = why::why_page(&samples::why(), &[], &Default::default(), NOW, PLAIN);
+    let page = why::why_page(&samples::why(), &[], &Default::default(), true, NOW, PLAIN);
     let expected = "\
+The task was placed on attic, because cellar cannot run it: full.
+
 task        28t5cy4tqkff0.1
-summary     on attic, because cellar cannot run it: full
 state       running
 chosen      attic
 decided     2023-11-14 22:13:20 UTC, 9.9s ago, for 4 tasks
@@ -215,14 +216,23 @@ cellar     refused     1.70  speed 1.00 + calm 0.70  250ms     -     -          
 shed       ruled out      -                          250ms     -     -                                                                      arch is aarch64
 ";
     assert_eq!(page, expected, "\n{page}");
+    let short = why::why_page(&samples::why(), &[], &Default::default(), false, NOW, PLAIN);
+    assert!(
+        short.lines().all(|line| line.len() <= 80) && short.contains("arch is aarch64"),
+        "{short}"
+    );
     let mut waiting = samples::why();
     waiting.candidates.clear();
     waiting.waits_for = Some("2 cores on one node".into());
-    let page = why::why_page(&waiting, &[], &Default::default(), NOW, PLAIN);
+    let page = why::why_page(&waiting, &[], &Default::default(), true, NOW, PLAIN);
     assert!(page.contains("waits for   2 cores on one node"), "{page}");
+    assert!(
+        page.starts_with("The task waits for 2 cores on one node.\n"),
+        "{page}"
+    );
     assert!(page.contains("none yet"), "{page}");
     (waiting.state, waiting.decided_at_ms) = (starling_api::TaskState::Stopped, None);
-    let page = why::why_page(&waiting, &[], &Default::default(), NOW, PLAIN);
+    let page = why::why_page(&waiting, &[], &Default::default(), true, NOW, PLAIN);
     assert!(page.contains("was stopped or skipped"), "{page}");
 }
 
@@ -320,7 +330,7 @@ fn a_partition_is_shown_per_side() {
 fn why_compares_predicted_and_actual_run_time() {
     let mut expected = samples::why();
     expected.ran_ms = Some(15_000);
-    let page = why::why_page(&expected, &[], &Default::default(), NOW, PLAIN);
+    let page = why::why_page(&expected, &[], &Default::default(), true, NOW, PLAIN);
     for part in [
         "expected    12s (9.2s .. 15s)\n",
         "ran         15s, 1.25x the expected time\n",
@@ -329,7 +339,7 @@ fn why_compares_predicted_and_actual_run_time() {
         assert!(page.contains(part), "{part}\n{page}");
     }
     expected.unit_seconds = Some(0.006);
-    let page = why::why_page(&expected, &[], &Default::default(), NOW, PLAIN);
+    let page = why::why_page(&expected, &[], &Default::default(), true, NOW, PLAIN);
     let part = "ran         15s, 6.000ms per unit of work, 0.00x the expected time\n";
     assert!(page.contains(part), "{page}");
 }
@@ -370,7 +380,7 @@ fn why_names_scouts_and_their_offers() {
         offer(node(2), Some(5), vec![node(0), node(1)]),
         offer(node(1), None, vec![]),
     ];
-    let page = why::why_page(&why, &[], &Default::default(), NOW, PLAIN);
+    let page = why::why_page(&why, &[], &Default::default(), true, NOW, PLAIN);
     let line = "scouts      shed offered attic, cellar and 3 more; cellar did not respond\n";
     assert!(page.contains(line), "{page}");
 }
@@ -381,11 +391,11 @@ fn why_omits_zero_parts_and_live_scores_equal_to_cached_ones() {
     let chosen = &mut why.candidates[0];
     chosen.cached_parts[1].value = -0.0;
     chosen.live_parts = chosen.cached_parts.clone();
-    let page = why::why_page(&why, &[], &Default::default(), NOW, PLAIN);
+    let page = why::why_page(&why, &[], &Default::default(), true, NOW, PLAIN);
     assert!(
         !page.contains("-0.00") && !page.contains("live: "),
         "{page}"
     );
     why.candidates[0].live_parts[0].value = 0.5;
-    assert!(why::why_page(&why, &[], &Default::default(), NOW, PLAIN).contains("live: "));
+    assert!(why::why_page(&why, &[], &Default::default(), true, NOW, PLAIN).contains("live: "));
 }

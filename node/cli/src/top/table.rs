@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_api::text::qualified;
 use starling_api::{
-    EventKind, HealthLevel, JobSummary, NodeState, ResidentView, TaskState, TaskView,
+    EventKind, HealthLevel, JobCondition, JobSummary, NodeState, ResidentView, TaskState, TaskView,
 };
 
 use super::screen::{Data, View};
@@ -140,8 +140,17 @@ pub(super) fn rows(
         View::Events => Vec::new(),
     };
     retain(&mut rows, filter);
+    // In the initial order, problems stay on the screen, and finished jobs come last.
+    let group = |row: &Row| match row.tone {
+        _ if (view, by, reversed) != (View::Jobs, 0, false) => 0,
+        Tone::Bad => 0,
+        Tone::Busy => 1,
+        Tone::Dim => 3,
+        _ => 2,
+    };
     rows.sort_by(|one, two| {
-        let order = one.cells[by].order(&two.cells[by]);
+        let order = group(one).cmp(&group(two));
+        let order = order.then_with(|| one.cells[by].order(&two.cells[by]));
         let order = if reversed { order.reverse() } else { order };
         order.then_with(|| one.key.cmp(&two.key))
     });
@@ -200,7 +209,9 @@ fn nodes(data: &Data) -> Vec<Row> {
 
 fn jobs(data: &Data) -> Vec<Row> {
     let now = units::now_ms();
-    let rows = data.jobs.iter().map(|job| {
+    let is_shown =
+        |job: &&JobSummary| !job.state.is_over() || job.health().state != JobCondition::Replaced;
+    let rows = data.jobs.iter().filter(is_shown).map(|job| {
         let health = job.health();
         let tone = match health.level {
             HealthLevel::Idle if job.state.is_over() => Tone::Dim,

@@ -57,6 +57,110 @@ async fn the_examples_of_the_batch_guide_work() {
 }
 
 #[tokio::test]
+async fn batch_jobs_work_in_a_pipe() {
+    let world = World::of(2).await;
+    let dir = temp_dir();
+    let run = async |text: &str| finish(script(&world, 0, dir.path(), text)).await;
+    assert_eq!(
+        run(r"printf 'b\na\n' | starling run --on node-1 --stdin --wait -- sort")
+            .await
+            .ok(),
+        "a\nb\n"
+    );
+    assert_eq!(
+        run("echo in | starling run --stdin --count 2 --print -- cat")
+            .await
+            .ok(),
+        "in\nin\n"
+    );
+
+    // The first item finishes last, and only in its second attempt.
+    let ordered = r#"seq 0 11 | starling run --each-line - --print --restart on-failure -- sh -c '
+        echo $1; touch "$0/$1.done"
+        [ $1 != 0 ] || { until [ -e "$0/11.done" ]; do sleep 0.05; done; ! mkdir "$0/once" 2>/dev/null; }' "$PWD" {}"#;
+    assert_eq!(
+        run(ordered).await.ok(),
+        String::from_iter((0..12).map(|it| format!("{it}\n")))
+    );
+    let null =
+        r"printf 'a\nb\0 \0c\0' | starling run --each-line - --null --print -- printf '<%s>' {}";
+    assert_eq!(run(null).await.ok(), "<a\nb>< ><c>");
+    let failed = run("starling run --array 1-3 --print -- sh -c 'echo $0; test $0 != 2' {}").await;
+    assert_eq!((&*failed.out, failed.code), ("1\n2\n3\n", 1));
+
+    let nothing = "mkdir p; touch p/a.jpg p/b.png; starling run --each-file 'p/*.{jpg,png}' --collect '*.gz' -- gzip {}";
+    let nothing = run(nothing).await;
+    assert!(
+        nothing.err.contains("from 2 tasks") && nothing.err.contains("had p/a.jpg.gz"),
+        "{nothing:?}"
+    );
+
+    let jobs = world.client(0).jobs().await.unwrap().items.len();
+    let code =
+        run("touch 'p/c; echo x'; starling run --each-file 'p/*' --wait -- sh -c 'echo {}'").await;
+    assert!(code.fails(1).contains("`p/c; echo x` as code"));
+    assert_eq!(world.client(0).jobs().await.unwrap().items.len(), jobs);
+    world.end().await;
+}
+
+#[tokio::test]
+async fn commands_take_a_project_or_several_jobs() {
+    let world = World::of(1).await;
+    let dir = temp_dir();
+    let run = async |text: &str| finish(script(&world, 0, dir.path(), text)).await;
+    let job = |name| {
+        format!(
+            "[[job]]\nname = '{name}'\nrestart = 'always'\non = 'node-0'\nupdate.watch = '10ms'\ncommand = ['sh', '-c', 'echo {name} $STARLING_JOB; exec sleep 1000']\n"
+        )
+    };
+    fs::write(
+        dir.path().join("shop.toml"),
+        format!("project = 'shop'\n{}{}", job("db"), job("web")),
+    )
+    .unwrap();
+    run("starling apply shop.toml; starling restart shop")
+        .await
+        .ok();
+    let lines = async |text| Vec::from_iter(run(text).await.ok().lines().map(str::to_owned));
+    let current = lines("starling logs shop").await;
+    assert!(
+        matches!(&current[..], [db, web] if db.starts_with("db.0 | db ") && web.starts_with("web.0 | web ")),
+        "{current:?}"
+    );
+    let both = lines("starling logs --since 1h web").await;
+    assert!(
+        matches!(&both[..], [old, new] if old != new && current[1].ends_with(new)),
+        "{both:?}"
+    );
+    assert_eq!(lines("starling logs --since 1h shop").await.len(), 4);
+    assert_eq!(
+        run("starling status shop")
+            .await
+            .ok()
+            .matches("healthy")
+            .count(),
+        2
+    );
+    assert_eq!(
+        run("starling status web --json").await.json()["jobs"][0]["name"],
+        "web"
+    );
+    assert!(
+        run("starling stop shop")
+            .await
+            .fails(1)
+            .contains("starling down shop")
+    );
+    let stopped = run("starling stop db none web").await;
+    assert_eq!(
+        (stopped.out.lines().count(), stopped.code),
+        (2, 1),
+        "{stopped:?}"
+    );
+    world.end().await;
+}
+
+#[tokio::test]
 async fn a_host_fetches_only_the_files_of_its_tasks_and_a_retry_needs_no_submitter() {
     let mut world = World::of(3).await;
     let dir = temp_dir();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use starling_api::ApiError;
 use starling_content::items::{Item, ItemList};
+use starling_content::script::Script;
 use starling_content::{Kind, digest};
 use starling_exec::Launch;
 use starling_spec::items::{Array, Items};
@@ -38,6 +39,27 @@ impl ItemCache {
         let at = lists.iter().position(|(known, ..)| *known == name)?;
         Some(lists.remove(at).1)
     }
+}
+
+/// Refuses a file whose name the job's shell script would run. The user who submits a job did not choose these names.
+fn refuse_code(spec: &JobSpec, list: &ItemList) -> Result<(), ApiError> {
+    let entrypoint = spec
+        .container
+        .iter()
+        .flat_map(|it| it.entrypoint.iter().flatten());
+    let command: Vec<String> = entrypoint.chain(&spec.command).cloned().collect();
+    let Some(script) = Script::find(&command) else {
+        return Ok(());
+    };
+    let mut items = (0..list.count()).filter_map(|index| list.get(index));
+    items.find(|item| script.would_run(item)).map_or(Ok(()), |item| {
+        let name = starling_api::clipped(&item.text);
+        Err(ApiError::invalid(
+            "command",
+            format!("the shell would run the file name `{}` as code", name.escape_debug()),
+            "write \"$STARLING_ITEM\" in the script, or pass the placeholder as an argument: sh -c 'cat \"$1\"' sh {}",
+        ))
+    })
 }
 
 impl Contents {
@@ -77,7 +99,11 @@ impl Contents {
         if list.is_some_and(|list| (list.kind == Kind::Folder) != items.files.is_some()) {
             return Err(invalid("the content has the wrong type".to_owned()));
         }
-        match self.item_list(None, items).await.map_err(invalid)?.count() {
+        let list = self.item_list(None, items).await.map_err(invalid)?;
+        if items.files.is_some() {
+            refuse_code(spec, &list)?;
+        }
+        match list.count() {
             0 => Err(invalid("the directory has no files".to_owned())),
             count if count == spec.count => Ok(()),
             count => {

@@ -1,19 +1,23 @@
 //! Finds the output files of tasks in the cluster, and reads them from other nodes without storing them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use starling_api::{ApiError, TaskResults, TaskView, codes};
-use starling_content::{CHUNK, MAX_LIST, Part, ResultStore, Results};
+use starling_content::{CHUNK, MAX_LIST, Part, ResultStore, Results, pack_files};
 use starling_peer::content::{ContentRequest, READ_TIMEOUT};
 use starling_peer::{PeerRequest, ask, open};
 use starling_peer::{Peers, call};
-use starling_wire::{JobId, NodeId, TaskId};
+use starling_wire::{Digest, JobId, NodeId, TaskId};
 use tokio::time::timeout;
 
 /// Maximum number of tasks per request, so that a node responds within the default timeout.
 pub(crate) const PAGE: usize = 5000;
+
+/// The name of a directory without files.
+static EMPTY: LazyLock<Option<Digest>> = LazyLock::new(|| pack_files(&[]).ok().map(|it| it.name()));
 
 /// A search for output files.
 pub(crate) struct Search<'a> {
@@ -116,9 +120,13 @@ impl<'a> Page<'a> {
             if results.epoch != self.tasks[at].epoch && (host != node || results.is_copy) {
                 continue;
             }
-            self.open.remove(&index);
+            // If no file matched, only the host knows which files there were.
+            if !results.is_copy || results.kept.as_ref().ok().map(|it| it.0) != *EMPTY {
+                self.open.remove(&index);
+            }
             let found = &mut self.found[at];
             found.node = Some(node.to_string());
+            found.unmatched = results.unmatched;
             found.problem = results.kept.clone().err();
             if let Ok((name, size)) = results.kept {
                 (found.hash, found.size) = (Some(name.to_string()), size);

@@ -405,7 +405,7 @@ mod tests {
             (&["base/kustomization.yaml"], "kubectl kustomize"),
             (&["pods", "jobs"], "separately"),
             (&["jobs", "jobs"], "duplicate job name"),
-            (&["wrong"], "`command`? See docs/reference/job-keys.md\n"),
+            (&["wrong"], "`command`? See `starling explain command`\n"),
             (&["stacks"], "both Compose files"),
             (&["."], "has no .yaml"),
         ] {

@@ -3,16 +3,11 @@
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
-use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
 const PREFIX: &str = "#/components/schemas/";
-const INTRODUCTION: &str = "# Job keys
-
-<!-- Generated from the API's types: STARLING_UPDATE=1 cargo test -p starling-http --test api reference -->
-
-These are all keys of a [job file](../services/jobs.md), and of a job in the [API](api.md). A file holds the keys of one job, or several
+const INTRODUCTION: &str = "These are all keys of a [job file](../services/jobs.md), and of a job in the [API](api.md). `starling explain KEY` prints one. A file holds the keys of one job, or several
 `[[job]]` tables and an optional `project`. A quantity is a number in the key's base unit (cores, bytes or seconds), or a string with a
 unit: `\"500m\"`, `\"64MiB\"`, `\"1h30m\"`.
 
@@ -157,18 +152,6 @@ fn description(schema: &Value) -> String {
 #[test]
 fn the_generated_pages_are_up_to_date() {
     let schemas = Schemas::load();
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
-    for (name, text) in [
-        ("reference/job-keys.md", schemas.markdown()),
-        ("job.schema.json", schemas.json_schema()),
-    ] {
-        if std::env::var_os("STARLING_UPDATE").is_some() {
-            std::fs::write(docs.join(name), &text).unwrap();
-        }
-        let stored = std::fs::read_to_string(docs.join(name)).unwrap_or_default();
-        assert!(
-            stored == text,
-            "docs/{name} is out of date; run this test with STARLING_UPDATE=1"
-        );
-    }
+    starling_testing::generated_page("job-keys", "Job keys", &schemas.markdown());
+    starling_testing::generated_file("job.schema.json", &schemas.json_schema());
 }

@@ -130,7 +130,7 @@ fn warn_of_behaviour(service: &Service<'_>, problems: &mut Problems) {
         .chain(&job.command)
         .chain(job.entrypoint.iter().flatten());
     if words.any(|it| ADDRESS_USERS.iter().any(|word| it.contains(word))) {
-        problems.warn(service.key.line, "this `command` or `image` identifies peers by address, but connections by name come from the network's gateway; let each member announce its name, see docs/reference/limits.md");
+        problems.warn(service.key.line, "this `command` or `image` identifies peers by address, but connections by name come from the network's gateway; let each member announce its name, see `starling docs reference/limits`");
     }
 }
 

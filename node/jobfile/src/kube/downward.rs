@@ -47,7 +47,7 @@ impl<'a> Template<'a> {
                     .any(|word| it.to_ascii_lowercase().contains(word))
             })
         {
-            field.warn("`fieldPath: status.podIP` is reachable only on its node, so replicas must advertise their host names to each other; see docs/reference/limits.md");
+            field.warn("`fieldPath: status.podIP` is reachable only on its node, so replicas must advertise their host names to each other; see `starling docs reference/limits`");
         }
     }
 

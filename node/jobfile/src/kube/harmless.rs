@@ -21,7 +21,7 @@ pub(super) const KINDS: [(&str, &str); 6] = [
     ),
     (
         "Certificate Issuer ClusterIssuer",
-        "the ingress obtains certificates itself; see docs/services/certificates.md",
+        "the ingress obtains certificates itself; see `starling docs services/certificates`",
     ),
     (
         "SealedSecret ExternalSecret SecretStore ClusterSecretStore",
@@ -76,7 +76,7 @@ pub(super) const KEYS: [(&str, &str); 15] = [
     ),
     (
         "tls.certResolver tls.domains tls.store",
-        "ingress nodes use their own certificates, from ACME or their certificate directory; see docs/services/certificates.md",
+        "ingress nodes use their own certificates, from ACME or their certificate directory; see `starling docs services/certificates`",
     ),
     (
         "spec.imagePullSecrets",

@@ -167,7 +167,7 @@ pub(super) fn certificate(
         }
         _ => field.warn(format!(
             "the files have no Secret `{name}` with `tls.key` and `tls.crt`, so ingress nodes use ACME or their \
-             certificate directory; see docs/services/certificates.md"
+             certificate directory; see `starling docs services/certificates`"
         )),
     }
 }
