@@ -68,27 +68,28 @@ fn canary(page: &mut Page, pressure: &SharedPressure) {
         "CPU time used by the canary.",
         format!("{:.6}", cost.as_secs_f64()),
     );
-    let Some(last) = pressure.last() else {
-        return;
-    };
+    let last = pressure.last();
     page.head(
         "canary_slowdown",
+        &["work"],
         "gauge",
         "Run time of each canary workload relative to the idle machine.",
     );
-    let pieces = [
-        ("arithmetic", last.arithmetic),
-        ("loads", last.loads),
-        ("stream", last.stream),
-    ];
+    let pieces = last.iter().flat_map(|it| {
+        [
+            ("arithmetic", it.arithmetic),
+            ("loads", it.loads),
+            ("stream", it.stream),
+        ]
+    });
     for (piece, times) in pieces {
         page.line("canary_slowdown", &[("work", piece)], format!("{times:.3}"));
     }
-    page.one(
+    page.optional(
         "canary_waiting_ratio",
         "gauge",
         "Fraction of time that the canary waited for a CPU.",
-        format!("{:.3}", last.waiting),
+        last.map(|it| format!("{:.3}", it.waiting)),
     );
 }
 
@@ -102,6 +103,7 @@ fn cluster(page: &mut Page, engine: &Engine) {
     };
     page.head(
         "view_members",
+        &["state"],
         "gauge",
         "Nodes in this node's view, including itself, by state.",
     );
@@ -117,6 +119,7 @@ fn cluster(page: &mut Page, engine: &Engine) {
         |job: &&starling_engine::Job| matches!(job.state, JobState::Active | JobState::Stopping);
     page.head(
         "jobs_owned",
+        &["over"],
         "gauge",
         "Jobs owned by this node, by whether all their tasks have finished.",
     );
@@ -187,7 +190,7 @@ fn observations(page: &mut Page, engine: &Engine) {
         table.unsaved(),
     );
     page.head(
-        "observations_total",
+        "observations_total", &["what"],
         "counter",
         "Observations published by this node, accepted from peers, or refused as implausible or forged; local \
          measurements that were outliers for their class, and classes that were relearned because of them.",
@@ -203,7 +206,7 @@ fn observations(page: &mut Page, engine: &Engine) {
     }
     let predictions = engine.predictions();
     page.head(
-        "predictions_total",
+        "predictions_total", &["came"],
         "counter",
         "Finished tasks of this node's jobs with a predicted run time, by whether it was within the 80% prediction interval.",
     );
@@ -223,6 +226,7 @@ fn gossip(page: &mut Page, engine: &Engine) {
     let counters = engine.gossip().counters();
     page.head(
         "gossip_bytes_total",
+        &["direction"],
         "counter",
         "Bytes of gossip messages, by direction.",
     );
@@ -238,6 +242,7 @@ fn gossip(page: &mut Page, engine: &Engine) {
     );
     page.head(
         "gossip_messages_total",
+        &["direction"],
         "counter",
         "Gossip messages, by direction.",
     );
@@ -327,7 +332,7 @@ fn network(page: &mut Page, net: &NetStats) {
     for (name, direction, help, field) in per_class {
         let name = format!("net_{name}");
         if !help.is_empty() {
-            page.head(&name, "counter", help);
+            page.head(&name, &["class", "direction"], "counter", help);
         }
         for (class, stats) in [("urgent", &net.urgent), ("gossip", &net.gossip)] {
             page.line(
@@ -339,6 +344,7 @@ fn network(page: &mut Page, net: &NetStats) {
     }
     page.head(
         "net_call_bytes_total",
+        &["direction"],
         "counter",
         "Bytes of calls between nodes, by direction.",
     );
@@ -400,14 +406,25 @@ struct Page(String);
 
 impl Page {
     fn one(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
-        self.head(name, kind, help);
-        self.line(name, &[], value);
+        self.optional(name, kind, help, Some(value));
     }
 
-    fn head(&mut self, name: &str, kind: &str, help: &str) {
+    /// Every node describes every metric, so that the manual's reference can be generated from any node.
+    fn optional(&mut self, name: &str, kind: &str, help: &str, value: Option<impl Display>) {
+        self.head(name, &[], kind, help);
+        if let Some(value) = value {
+            self.line(name, &[], value);
+        }
+    }
+
+    fn head(&mut self, name: &str, labels: &[&str], kind: &str, help: &str) {
+        let labels = match labels {
+            [] => String::new(),
+            labels => format!(" Labels: {}.", labels.join(", ")),
+        };
         let _ = writeln!(
             self.0,
-            "# HELP starling_{name} {help}\n# TYPE starling_{name} {kind}"
+            "# HELP starling_{name} {help}{labels}\n# TYPE starling_{name} {kind}"
         );
     }
 

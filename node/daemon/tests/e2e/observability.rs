@@ -63,6 +63,28 @@ async fn history_survives_restarts_and_job_expiry() {
 }
 
 #[tokio::test]
+async fn the_generated_metrics_are_up_to_date() {
+    let world = World::of(1).await;
+    let metrics = world.client(0).metrics().await.unwrap();
+    let families = metrics.split("# HELP ").skip(1).map(|family| {
+        let mut lines = family.lines();
+        let (name, help) = lines.next().unwrap().split_once(' ').unwrap();
+        let kind = lines.next().unwrap().rsplit(' ').next().unwrap();
+        let (help, labels) = help.split_once(" Labels: ").unwrap_or((help, ""));
+        format!(
+            "| `{name}` | {kind} | {} | {help} |\n",
+            labels.trim_end_matches('.')
+        )
+    });
+    let mut rows = Vec::from_iter(families);
+    rows.sort();
+    let head = "Each node serves these at `/metrics`. [Monitoring](../operate/monitoring.md#prometheus-and-grafana) explains how to \
+        scrape and sum them.\n\n| metric | type | labels | meaning |\n| --- | --- | --- | --- |\n";
+    starling_testing::generated_page("metrics", "Metrics", &(head.to_owned() + &rows.concat()));
+    world.end().await;
+}
+
+#[tokio::test]
 async fn any_node_serves_valid_prometheus_metrics_for_all_nodes() {
     if !has_programs(&["curl"]) {
         return;
@@ -105,6 +127,22 @@ async fn any_node_serves_valid_prometheus_metrics_for_all_nodes() {
         (tasks == 2).then_some(()).ok_or_else(|| text.clone())
     })
     .await;
+    for family in text.split("# HELP ").skip(1) {
+        let help = family.lines().next().unwrap();
+        let described = help
+            .split_once(" Labels: ")
+            .map_or("", |it| it.1)
+            .trim_end_matches('.');
+        for sample in family
+            .lines()
+            .filter(|it| it.contains('{') && !it.contains("{le="))
+        {
+            let labels = sample
+                .split(['{', ','])
+                .filter_map(|it| Some(it.split_once("=\"")?.0));
+            assert_eq!(Vec::from_iter(labels).join(", "), described, "{sample}");
+        }
+    }
     let own = client.metrics().await.unwrap();
     assert!(
         own.contains("starling_placement_duration_seconds_count 2"),

@@ -20,6 +20,7 @@ pub(super) fn jobs(page: &mut Page, engine: &Engine, dates: Dates) {
     let name = "job_restarts_total";
     page.head(
         name,
+        &["job", "name"],
         "counter",
         "Restarts of a job's tasks after a failure or the loss of their node.",
     );
@@ -42,6 +43,7 @@ fn tasks(page: &mut Page, jobs: &[JobSummary]) {
     ];
     page.head(
         "tasks_owned",
+        &["state"],
         "gauge",
         "Tasks of the jobs whose acting owner is this node, by state.",
     );
@@ -62,6 +64,7 @@ fn health(page: &mut Page, jobs: &[JobSummary]) {
     let jobs: Vec<_> = jobs.take(MAX_SERIES).collect();
     page.head(
         "job_health",
+        &["job", "name", "project", "state", "level"],
         "gauge",
         "Always 1. The labels state and level are the job's health.",
     );
@@ -77,6 +80,7 @@ fn health(page: &mut Page, jobs: &[JobSummary]) {
         .filter(|(job, health)| health.service && !job.state.is_over());
     page.head(
         "job_replicas_ready",
+        &["job", "name", "project"],
         "gauge",
         "Ready replicas of a service.",
     );
@@ -85,6 +89,7 @@ fn health(page: &mut Page, jobs: &[JobSummary]) {
     }
     page.head(
         "job_replicas_wanted",
+        &["job", "name", "project"],
         "gauge",
         "Replicas that a service should have.",
     );

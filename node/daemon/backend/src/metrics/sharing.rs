@@ -13,6 +13,7 @@ pub(super) fn sharing(page: &mut Page, engine: &Engine) {
     let counters = engine.sharing_counters();
     page.head(
         "preemptions_total",
+        &["reason"],
         "counter",
         "Tasks that were stopped to free capacity for others, by reason.",
     );
@@ -74,7 +75,7 @@ fn projects(page: &mut Page, projects: &[ProjectView]) {
         ),
     ];
     for (name, help, field) in series {
-        page.head(name, "gauge", help);
+        page.head(name, &["project", "resource"], "gauge", help);
         for project in projects {
             for (resource, amount) in field(project) {
                 let unit = if ["memory", "disk"].contains(&resource.as_str()) {
@@ -90,7 +91,12 @@ fn projects(page: &mut Page, projects: &[ProjectView]) {
             }
         }
     }
-    page.head("project_weight", "gauge", "A project's weight.");
+    page.head(
+        "project_weight",
+        &["project"],
+        "gauge",
+        "A project's weight.",
+    );
     for project in projects {
         page.line(
             "project_weight",
@@ -100,6 +106,7 @@ fn projects(page: &mut Page, projects: &[ProjectView]) {
     }
     page.head(
         "project_waiting_tasks",
+        &["project"],
         "gauge",
         "Tasks that wait for placement, of the jobs that this node acts for.",
     );

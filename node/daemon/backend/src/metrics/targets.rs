@@ -68,7 +68,7 @@ pub(super) fn targets(page: &mut Page, engine: &Engine) {
     let jobs = active.filter_map(|job| Some((job, engine.target_status(job.id)?)));
     let jobs: Vec<_> = jobs.take(MAX_SERIES).collect();
     for (name, help, value) in SERIES {
-        page.head(name, "gauge", help);
+        page.head(name, &["job", "name"], "gauge", help);
         for (job, status) in &jobs {
             let id = job.id.to_string();
             if let Some(value) = value(job, status) {

@@ -13,11 +13,8 @@ pub(super) fn volumes(page: &mut Page, engine: &Engine) {
         engine.volume_failovers(),
     );
     let all = engine.volume_status();
-    if all.is_empty() {
-        return;
-    }
     let mut gauge = |name: &str, help: &str, value: &dyn Fn(&VolumeStatus) -> Option<u64>| {
-        page.head(name, "gauge", help);
+        page.head(name, &["volume"], "gauge", help);
         for status in &all {
             if let Some(value) = value(status) {
                 page.line(name, &[("volume", &status.volume)], value);

@@ -51,6 +51,7 @@ pub(super) fn machine(page: &mut Page, engine: &Engine) {
     }
     page.head(
         "node_pressure_ratio",
+        &["resource"],
         "gauge",
         "Contention for each shared resource, from 0 (idle) to 1 (saturated).",
     );
@@ -77,6 +78,7 @@ pub(super) fn placements(page: &mut Page, latency: &Latency) {
     let name = "placement_duration_seconds";
     page.head(
         name,
+        &[],
         "histogram",
         "Time from a job's submission to the first placement of each of its tasks.",
     );
@@ -124,7 +126,7 @@ pub(super) fn tasks(page: &mut Page, residents: &[ResidentView]) {
         ),
     ];
     for (name, kind, help, value) in series {
-        page.head(name, kind, help);
+        page.head(name, &["task", "job", "name", "class"], kind, help);
         for task in residents.iter().take(MAX_SERIES) {
             let Some(value) = value(task) else {
                 continue;
