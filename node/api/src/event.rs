@@ -46,6 +46,15 @@ macro_rules! kinds {
             /// All known kinds.
             pub const ALL: &'static [Self] = &[$(Self::$kind,)+];
 
+            /// The lines of the kind's description.
+            #[doc(hidden)]
+            pub const fn description(self) -> &'static [&'static str] {
+                match self {
+                    $(Self::$kind => &[$($doc),+],)+
+                    Self::Other => &[],
+                }
+            }
+
             /// Returns the name used in JSON.
             pub const fn name(self) -> &'static str {
                 match self {
@@ -136,7 +145,7 @@ kinds! {
     TaskPreempted = "task-preempted",
     /// A job has been degraded, down or crash-looping for some seconds.
     JobUnhealthy = "job-unhealthy",
-    /// Such a job is healthy again.
+    /// An unhealthy job is healthy again.
     JobRecovered = "job-recovered",
     /// A job's target cannot be met.
     TargetMissed = "target-missed",

@@ -75,7 +75,8 @@ async fn serve(
     let peer = peer.ok_or_else(|| ApiError::internal("the request has no connection"))?;
     entry.from = peer.address();
     check_origin(&peer.transport, request.headers(), &app.host_names)?;
-    let is_page = page::is_part(request.uri().path());
+    let is_page =
+        page::is_part(request.uri().path()) || crate::manual::is_part(request.uri().path());
     if is_page && request.method().is_safe() {
         return Ok(next.run(request).await);
     }

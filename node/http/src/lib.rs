@@ -19,6 +19,8 @@ mod error;
 mod extract;
 mod guard;
 mod listen;
+#[doc(hidden)]
+pub mod manual;
 mod memory;
 mod page;
 mod reader;

@@ -211,6 +211,7 @@ pub(crate) fn router(app: App) -> Router {
             get(move || std::future::ready((json, DOCUMENT.as_str()))),
         )
         .merge(page::routes())
+        .merge(crate::manual::routes())
         .with_state(app.clone())
         .layer(DefaultBodyLimit::max(MAX_BODY))
         .layer(middleware::from_fn_with_state(app, guard::check))

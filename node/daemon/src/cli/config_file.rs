@@ -17,6 +17,7 @@ use starling_jobfile::text_file;
 use toml::{Table, Value};
 
 use super::Cli;
+use super::explain::Key;
 use super::up_command::UpCommand;
 
 /// The default path for root.
@@ -186,7 +187,7 @@ fn find<'a>(command: &'a Command, key: &str) -> Result<&'a Arg, String> {
     let found = command.get_arguments().find(|arg| name(arg) == wanted);
     found.ok_or_else(|| {
         let remedy = match nearest(&wanted, command.get_arguments().map(name)) {
-            None => "`starling config` prints all keys".to_owned(),
+            None => "`starling explain` lists all keys".to_owned(),
             Some(name) => format!("did you mean `{name}`?"),
         };
         format!("{key}: unknown key; {remedy}")
@@ -253,19 +254,29 @@ pub(crate) fn example() -> String {
         "# Configuration of `starling up`. Command-line flags override it.\n\
          # `systemctl reload starling` applies changes while tasks keep running.\n",
     );
-    for arg in up_command().get_arguments() {
-        let name = name(arg);
-        if name.is_empty() || FLAGS_ONLY.iter().any(|(other, _)| *other == name) {
-            continue;
-        }
-        let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+    for key in keys() {
         text.push('\n');
-        for line in wrapped(&help) {
+        for line in output::wrap(&key.description, 98) {
             let _ = writeln!(text, "# {line}");
         }
-        let _ = writeln!(text, "#{name} = {}", value_of(arg));
+        let _ = writeln!(text, "#{} = {}", key.name, key.value);
     }
     text
+}
+
+/// All keys, in the order of their flags.
+pub(super) fn keys() -> Vec<Key> {
+    let command = up_command();
+    let keys = command.get_arguments().map(|arg| Key {
+        name: name(arg),
+        file: "configuration",
+        value: value_of(arg),
+        description: arg.get_help().map(ToString::to_string).unwrap_or_default(),
+    });
+    keys.filter(|key| {
+        !key.name.is_empty() && FLAGS_ONLY.iter().all(|(other, _)| *other != key.name)
+    })
+    .collect()
 }
 
 /// A flag's default, or else a placeholder for its value.
@@ -286,25 +297,6 @@ fn value_of(arg: &Arg) -> String {
             None => format!("\"{kind}\""),
         },
     }
-}
-
-fn wrapped(text: &str) -> Vec<String> {
-    const WIDTH: usize = 98;
-    let mut lines = vec![String::new()];
-    for word in text.split_whitespace() {
-        let last = lines
-            .last_mut()
-            .filter(|line| line.len() + word.len() < WIDTH);
-        match last {
-            Some(line) if line.is_empty() => line.push_str(word),
-            Some(line) => {
-                line.push(' ');
-                line.push_str(word);
-            }
-            None => lines.push(word.to_owned()),
-        }
-    }
-    lines
 }
 
 #[cfg(test)]

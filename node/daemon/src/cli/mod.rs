@@ -2,11 +2,17 @@
 
 mod config_file;
 mod demo_args;
+mod docs;
+mod explain;
+mod habits;
+mod help;
 mod ingress_args;
 mod join;
 mod up_args;
 mod up_command;
 
+#[cfg(test)]
+mod reference;
 #[cfg(test)]
 mod tests;
 
@@ -15,7 +21,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use starling_api::clipped;
@@ -42,8 +48,9 @@ Commands connect to the daemon in --data-dir (STARLING_DATA_DIR), or over TCP to
 from STARLING_API_TOKEN or the data directory's api.token. By default they use ~/.local/share/starling, or else \
 /var/lib/starling.
 
-Refer to a job by name, ID or a unique ID prefix, to a task as JOB.INDEX, and to a node by name or ID prefix. If several \
-jobs have the same name, the newest unfinished one is used.
+Refer to a job by name, PROJECT/NAME, ID or a unique ID prefix, to a task as JOB.INDEX, and to a node by name or ID prefix. \
+If several jobs have the same name, the newest unfinished one is used. A noun may be singular or plural: `node ls`, `nodes ls` \
+and `nodes` are the same.
 
 Exit codes: 0 success; 1 the request was refused, or the job failed; 2 invalid command line or job file; 3 the daemon is \
 unreachable. With one task, `run --wait` exits with the task's code (124: timed out, 127: could not start, 128 + N: \
@@ -72,6 +79,8 @@ enum Command {
         #[command(subcommand)]
         command: Option<ConfigCommand>,
     },
+    Docs(docs::DocsArgs),
+    Explain(explain::ExplainArgs),
     /// Print the version
     Version,
     /// Print shell completions
@@ -119,14 +128,20 @@ pub fn main() -> ExitCode {
     if let Some(code) = crate::task_commands::run() {
         return code;
     }
-    let args = match config_file::with_file(std::env::args_os().collect()) {
+    let args = habits::usual(&Cli::command(), std::env::args_os().collect());
+    let args = match config_file::with_file(args) {
         Ok(args) => args,
         Err(error) => return error.report(),
     };
     let cli = match parse(&args) {
         Ok(cli) => cli,
         Err(error) => {
-            print_usage_error(&error);
+            match short_help(&error, &args) {
+                Some(text) if error.use_stderr() => output::note(&text),
+                // A closed pipe is not a failure.
+                Some(text) => drop(output::line(&text)),
+                None => print_usage_error(&error),
+            }
             return ExitCode::from(usage_code(&error, &args));
         }
     };
@@ -143,16 +158,39 @@ fn is_top_level(error: &clap::Error) -> bool {
 }
 
 fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(args).map_err(suggest_visible)
+    Cli::try_parse_from(args).map_err(|error| match (error.kind(), habits::advice(args)) {
+        (ErrorKind::DisplayHelp, _) => {
+            let parsed = help::decorated(Cli::command()).try_get_matches_from(args);
+            parsed.err().unwrap_or(error)
+        }
+        (ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand, Some(advice)) => {
+            let mut error = error;
+            error.remove(ContextKind::SuggestedArg);
+            error.remove(ContextKind::SuggestedSubcommand);
+            error.insert(
+                ContextKind::Suggested,
+                ContextValue::StyledStrs(vec![advice.into()]),
+            );
+            error
+        }
+        _ => suggest_visible(error),
+    })
+}
+
+/// The help for `-h`, and for a command that lacks its subcommand.
+fn short_help(error: &clap::Error, args: &[OsString]) -> Option<String> {
+    let is_short = match error.kind() {
+        ErrorKind::DisplayHelp => args.iter().any(|it| it == "-h"),
+        kind => kind == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand,
+    };
+    is_short.then(|| help::short(&habits::path(&Cli::command(), args)))
 }
 
 /// Removes hidden commands from the suggestions for a mistyped one, and adds those whose letters were swapped.
 fn suggest_visible(mut error: clap::Error) -> clap::Error {
     let mut names = match error.remove(ContextKind::SuggestedSubcommand) {
         Some(ContextValue::Strings(names)) => names,
-        _ if error.kind() == clap::error::ErrorKind::InvalidSubcommand && is_top_level(&error) => {
-            Vec::new()
-        }
+        _ if error.kind() == ErrorKind::InvalidSubcommand && is_top_level(&error) => Vec::new(),
         _ => return error,
     };
     let letters = |word: &str| word.chars().collect::<BTreeSet<_>>();
@@ -218,6 +256,8 @@ fn dispatch(command: Command) -> Result<ExitCode, CliError> {
         Command::Config {
             command: Some(ConfigCommand::Check { file, flags }),
         } => config_file::check(file, flags),
+        Command::Docs(args) => docs::docs(&args),
+        Command::Explain(args) => explain::explain(&args),
         Command::Version => {
             output::line(&Cli::command().render_version())?;
             Ok(ExitCode::SUCCESS)
@@ -256,7 +296,7 @@ fn block_on(
 
 fn man(dir: &Path) -> Result<ExitCode, CliError> {
     std::fs::create_dir_all(dir)?;
-    clap_mangen::generate_to(Cli::command(), dir)?;
+    clap_mangen::generate_to(help::decorated(Cli::command()), dir)?;
     Ok(ExitCode::SUCCESS)
 }
 

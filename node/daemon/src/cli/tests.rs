@@ -7,14 +7,115 @@ use std::ffi::OsString;
 use clap::CommandFactory;
 use clap::error::ErrorKind;
 
-use crate::cli::{Cli, Command, usage_code};
+use crate::cli::{Cli, Command, habits, help, usage_code};
 
 fn words(line: &str) -> Vec<OsString> {
     line.split_whitespace().map(OsString::from).collect()
 }
 
 fn parse(line: &str) -> Result<Command, clap::Error> {
-    super::parse(&words(line)).map(|cli| cli.command)
+    super::parse(&habits::usual(&Cli::command(), words(line))).map(|cli| cli.command)
+}
+
+/// The lines that call each visible command and subcommand.
+fn all_commands(command: &clap::Command, line: &str) -> Vec<String> {
+    let visible = command.get_subcommands().filter(|it| !it.is_hide_set());
+    let below = visible.flat_map(|it| all_commands(it, &format!("{line} {}", it.get_name())));
+    [line.to_owned()].into_iter().chain(below).collect()
+}
+
+#[test]
+fn the_short_help_of_each_command_fits_on_a_screen_and_has_an_example() {
+    let root = Cli::command();
+    let mut faults = Vec::new();
+    for line in all_commands(&root, "starling") {
+        let text = help::short(&habits::path(&root, &words(&line)));
+        let fits = text.lines().count() < help::LINES
+            && text.lines().all(|it| it.chars().count() <= help::COLUMNS);
+        if !fits || !(text.contains("Examples:\n  # ") || line == "starling") {
+            faults.push(text);
+        }
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n\n"));
+    for (line, is_short) in [
+        ("starling", true),
+        ("starling ps a -h", true),
+        ("starling ps --help", false),
+    ] {
+        let text = super::short_help(&parse(line).unwrap_err(), &words(line));
+        assert_eq!(text.is_some(), is_short, "{line}");
+    }
+}
+
+#[test]
+fn each_command_is_in_one_group() {
+    let mut root = Cli::command();
+    root.build();
+    let visible = root.get_subcommands().filter(|it| !it.is_hide_set());
+    let mut visible: Vec<&str> = visible.map(clap::Command::get_name).collect();
+    let mut grouped: Vec<&str> = help::GROUPS.iter().flat_map(|it| it.1.split(' ')).collect();
+    visible.sort_unstable();
+    grouped.sort_unstable();
+    assert_eq!(grouped, visible);
+}
+
+#[test]
+fn each_example_is_a_valid_command_line() {
+    let errors = help::all_examples().filter_map(|(_, line)| {
+        let parts = line.split('\'').enumerate();
+        let parts = parts.map(|(at, part)| {
+            if at % 2 == 1 {
+                vec![part]
+            } else {
+                part.split_whitespace().collect()
+            }
+        });
+        let mut words: Vec<&str> = parts.flatten().collect();
+        words.retain(|word| !word.starts_with(['<', '>']));
+        let error = super::parse(&Vec::from_iter(words.into_iter().map(OsString::from))).err()?;
+        Some(format!("{line}\n{error}"))
+    });
+    assert_eq!(String::from_iter(errors), "");
+}
+
+#[test]
+fn habits_from_other_tools_work() {
+    for (habit, usual) in [
+        ("node ls", "nodes"),
+        ("nodes list --json", "nodes --json"),
+        ("node remove a", "nodes rm a"),
+        ("node drain a", "drain a"),
+        ("project ls", "projects"),
+        ("projects set a --weight 2", "project set a --weight 2"),
+        ("service ls", "services"),
+        ("volumes", "volume ls"),
+        ("volumes delete a", "volume rm a"),
+        ("secrets --json", "secret ls --json"),
+        ("token rm a", "token revoke a"),
+        ("jobs", "ps"),
+        ("job describe a", "inspect a"),
+        ("--context x ps", "ps --context x"),
+        (
+            "--context=x volumes inspect a",
+            "volume inspect a --context x",
+        ),
+        ("--data-dir d run ls --api", "run --data-dir d -- ls --api"),
+        ("exec db ls -l", "exec db -- ls -l"),
+        ("exec db -it -- sh", "exec -it db sh"),
+        ("run -p a true", "run --project a true"),
+    ] {
+        let parsed = |line| format!("{:?}", parse(&format!("starling {line}")).unwrap());
+        assert_eq!(parsed(habit), parsed(usual));
+    }
+    // These had a meaning before.
+    for line in [
+        "starling classes ls",
+        "starling service install",
+        "starling token",
+        "starling run node ls",
+    ] {
+        assert_eq!(habits::usual(&Cli::command(), words(line)), words(line));
+    }
 }
 
 #[test]
@@ -152,6 +253,9 @@ fn slips_are_usage_errors_that_name_the_flag() {
         ("starling run --restart often -- true", "on-failure"),
         ("starling run --attempts 3 -- true", "--restart"),
         ("starling run --env =x -- true", "KEY"),
+        ("starling up -d", "starling apply"),
+        ("starling run --replicas 2 true", "--count"),
+        ("starling --context", "--context"),
         ("starling up --label zone", "KEY=VALUE"),
         ("starling up --api here", "--api"),
         ("starling demo --nodes 1", "--nodes"),

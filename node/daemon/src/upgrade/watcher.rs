@@ -171,8 +171,29 @@ fn install_package(staged: &Path) -> io::Result<()> {
     }
 }
 
+/// Replaces the manual and the examples, if the program has them.
+fn install_manual(staged: &Path, installed: &Path) -> io::Result<()> {
+    let from = staged.join("root/usr/share/starling");
+    let to = installed.with_file_name("../share/starling");
+    if from.is_dir() && to.is_dir() {
+        fs::remove_dir_all(&to)?;
+        let copy = Command::new("cp")
+            .args(["-R", "--preserve=mode"])
+            .args([from, to])
+            .status()?;
+        if !copy.success() {
+            return Err(io::Error::other(format!("cp: {copy}")));
+        }
+    }
+    Ok(())
+}
+
 /// Replaces each program in one step, the daemon last.
 fn install_programs(staged: &Path, installed: &Path) -> io::Result<()> {
+    // The manual is no reason to give up a version that works.
+    if let Err(error) = install_manual(staged, installed) {
+        eprintln!("cannot install the manual: {error}");
+    }
     for name in PROGRAMS {
         let from = staged.join("root/usr/bin").join(name);
         let to = if name == "starling" {

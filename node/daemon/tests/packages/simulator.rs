@@ -1,4 +1,4 @@
-//! The simulator, which is the packages' second program.
+//! The simulator, which is the packages' second program, and the manual beside it.
 
 use std::process::{Command, Output};
 
@@ -35,6 +35,16 @@ fn whatif_works_from_the_deb_and_the_archive_and_names_a_missing_simulator() {
             command.env("STARLING_DATA_DIR", dir.path());
             command.current_dir(dir.path()).output().unwrap()
         };
+        let page = String::from_utf8(run(&["docs", "installing"]).stdout).unwrap();
+        assert!(page.starts_with("# Installing"), "{page}");
+        for file in [
+            "book/reference/commands.html",
+            "docs/job.schema.json",
+            "docs/grafana.json",
+            "scenarios/storm.toml",
+        ] {
+            assert!(bin.join("../share/starling").join(file).exists(), "{file}");
+        }
         let whatif = ["whatif", "--snapshot", "snapshot"];
         assert_finds_the_weakness(&run(&whatif));
         std::fs::remove_file(bin.join("starling-testnet")).unwrap();
