@@ -1,5 +1,6 @@
 //! Checks the structure of the workspace: the direction of dependencies, boundaries, and the purity of the deterministic packages.
 
+mod links;
 mod vocabulary;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -74,7 +74,7 @@ fn declared(line: &str) -> Option<&str> {
 }
 
 /// All Rust files, except this one and those that must use the old names.
-fn rust_files() -> Vec<PathBuf> {
+pub(super) fn rust_files() -> Vec<PathBuf> {
     let mut files: Vec<_> = ARROWS
         .iter()
         .flat_map(|(dir, _)| sources(&root().join(dir)))
@@ -83,7 +83,7 @@ fn rust_files() -> Vec<PathBuf> {
     files
 }
 
-fn manual() -> Vec<PathBuf> {
+pub(super) fn manual() -> Vec<PathBuf> {
     let docs = starling_testing::pages(&root().join("docs")).into_iter();
     let readmes = ARROWS.iter().map(|(dir, _)| *dir).chain(["."]);
     let all = docs.chain(readmes.map(|dir| root().join(dir).join("README.md")));
