@@ -446,6 +446,12 @@ impl Engine {
         self.gossip.set_calling(peers);
     }
 
+    /// Replaces the default rule for ranking nodes. Call it before the first input.
+    #[doc(hidden)]
+    pub fn set_ranking(&mut self, ranking: Option<crate::Ranking>) {
+        self.knowledge.ranking = ranking;
+    }
+
     /// Whether a job should run on each node, but the cluster has outgrown this node's view.
     #[doc(hidden)]
     pub fn may_miss_nodes(&self, job: &Job) -> bool {

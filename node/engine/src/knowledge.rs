@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use starling_placement::{Classes, Fit, Learned, LearnedFit, MeasuredFit, Policy};
 
+use crate::ranking::{Ranking, Reranked};
+
 /// Class profiles, either configured or learned from the cluster's observations.
 #[derive(Debug, Default)]
 pub(crate) struct Knowledge {
     given: Option<Arc<dyn Classes>>,
     pub(crate) learned: Learned,
+    pub(crate) ranking: Option<Ranking>,
     /// The hour in which the ages of cells were last counted, since 1970.
     pub(crate) aged: u64,
     /// When the calibration of this machine is next published.
@@ -34,11 +37,12 @@ impl Knowledge {
     /// Calls `work` with the fit function that the policy selects.
     pub(crate) fn judge<T>(&self, policy: &Policy, work: impl FnOnce(&dyn Fit) -> T) -> T {
         if !policy.classes {
-            return work(&MeasuredFit);
+            return work(&Reranked(MeasuredFit, self.ranking));
         }
-        work(&LearnedFit {
+        let fit = LearnedFit {
             classes: self.classes(),
             contention: policy.contention,
-        })
+        };
+        work(&Reranked(fit, self.ranking))
     }
 }

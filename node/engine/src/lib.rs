@@ -35,6 +35,7 @@ mod owner;
 mod partitions;
 mod projects;
 mod proofs;
+mod ranking;
 mod replicas;
 mod saved;
 pub mod schedule;
@@ -74,6 +75,7 @@ pub use owner::{Imbalance, Predictions};
 pub use partitions::{Duplicate, MAX_NAMED, MAX_PARTITIONS, PartitionRecord};
 pub use projects::ProjectStatus;
 pub use proofs::{ClaimProof, ProofError};
+pub use ranking::{Choice, Ranking};
 #[doc(hidden)]
 pub use saved::SyntheticState;
 pub use saved::{Origin, Saved, SavedError, StateSummary};
