@@ -1,7 +1,9 @@
 //! `starling snapshot` and `starling whatif`.
 
+mod incident;
 mod render;
 
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,7 +13,7 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use starling_api::text::qualified;
 use starling_api::whatif::{Experiment, FileChanges, Prediction, Question, Snapshot, SnapshotJob};
-use starling_api::{Client, ClientError, JobRequest, PlanAction};
+use starling_api::{Client, ClientError, EventQuery, JobRequest, PlanAction};
 use starling_deploy::plan::{Plan, UpdateStrategy};
 use starling_deploy::simulator::{self, SimulatorError};
 use starling_jobfile::desired_jobs::DesiredJob;
@@ -28,14 +30,19 @@ use crate::signals::{INTERRUPTED, Stop};
 const WEAKNESSES: u8 = 4;
 /// Maximum size of a snapshot file, in bytes.
 const MAX_SNAPSHOT: u64 = 256 << 20;
+/// Maximum number of events from which `--since` builds a scenario.
+const MAX_EVENTS: usize = 500_000;
 /// Progress is shown after this time. Outside a terminal, it is also the minimum interval between two lines.
 const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 
-/// Print the cluster's nodes, links, jobs and volumes as a scenario for `whatif`
+/// Print the cluster's nodes, links, jobs and volumes as a scenario
 ///
-/// The output is TOML. It contains no commands, variables, files or secrets.
+/// The output is TOML, for `whatif --snapshot` and `starling-testnet sim`. It contains no commands, variables, files or secrets.
 #[derive(Args, Debug)]
 pub struct SnapshotArgs {
+    /// Add the faults since this time, and begin before the first: 1h, 08:30 or 2026-12-20T08:30
+    #[arg(long, value_name = "TIME", value_parser = crate::values::moment)]
+    since: Option<u64>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -105,22 +112,63 @@ impl From<SimulatorError> for CliError {
 }
 
 pub(crate) async fn snapshot(args: SnapshotArgs) -> Result<ExitCode, CliError> {
-    let snapshot = args.connect.client()?.snapshot().await?;
-    if args.json {
-        output::json(&snapshot)?;
+    let client = args.connect.client()?;
+    let snapshot = client.snapshot().await?;
+    let silent = output::plain(&snapshot.silent.join(", "));
+    if let Some(since_ms) = args.since {
+        let history = history(&client, &snapshot, since_ms).await?;
+        let scenario = incident::scenario(snapshot, &history);
+        print(&scenario, args.json)?;
+        for note in &scenario.incident.notes {
+            output::note(&output::plain(note));
+        }
     } else {
-        let text = toml::to_string(&snapshot);
-        let text = text
-            .map_err(|error| CliError::Other(format!("cannot write TOML: {error}; use --json")))?;
-        output::bytes(text.as_bytes())?;
+        print(&snapshot, args.json)?;
     }
-    if !snapshot.silent.is_empty() {
-        let nodes = output::plain(&snapshot.silent.join(", "));
+    if !silent.is_empty() {
         output::note(&format!(
-            "no response from {nodes}; the jobs that they schedule are missing"
+            "no response from {silent}; the jobs that they schedule are missing"
         ));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn print(value: &impl serde::Serialize, is_json: bool) -> Result<(), CliError> {
+    if is_json {
+        return Ok(output::json(value)?);
+    }
+    let text = toml::to_string(value)
+        .map_err(|error| CliError::Other(format!("cannot write TOML: {error}; use --json")))?;
+    Ok(output::bytes(text.as_bytes())?)
+}
+
+/// The partitions, and the events of the nodes and of the snapshot's jobs.
+async fn history(
+    client: &Client,
+    snapshot: &Snapshot,
+    since_ms: u64,
+) -> Result<incident::History, CliError> {
+    let query = EventQuery {
+        kinds: incident::KINDS.to_vec(),
+        ..EventQuery::default()
+    };
+    let jobs: BTreeSet<&String> = snapshot.jobs.iter().map(|job| &job.id).collect();
+    let (mut stream, mut events) = (client.events_since(&query, since_ms).await?, Vec::new());
+    while let Some(event) = stream.next().await.transpose()? {
+        if events.len() == MAX_EVENTS {
+            let text = format!("there are more than {MAX_EVENTS} events; use a later --since");
+            return Err(CliError::Usage(text));
+        }
+        if event.job.as_ref().is_none_or(|job| jobs.contains(job)) {
+            events.push(event);
+        }
+    }
+    events.sort_by_key(|event| event.at_ms);
+    Ok(incident::History {
+        since_ms,
+        partitions: client.partitions().await?.items,
+        events,
+    })
 }
 
 pub(crate) async fn whatif(args: WhatifArgs) -> Result<ExitCode, CliError> {
