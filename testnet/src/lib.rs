@@ -14,5 +14,6 @@ pub mod scenario;
 pub mod shrink;
 pub mod workload;
 
+pub use starling_engine::{Choice, Ranking};
 pub use starling_model::{model, validate};
 pub use starling_sim::{case, fuzz, outcome, sim, truth};

@@ -29,7 +29,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Simulate a scenario in virtual time and compare policies
+    /// Simulate a scenario or a snapshot in virtual time, and compare policies or settings
+    #[command(visible_alias = "sweep")]
     Sim(command::Args),
     /// Simulate small clusters under random faults and check invariants
     Fuzz(fuzz::command::Args),

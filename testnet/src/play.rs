@@ -6,8 +6,10 @@ use std::sync::Mutex;
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use starling_api::text::plain;
 use starling_placement::Policy;
 
+use crate::Ranking;
 use crate::case::Case;
 use crate::model::{self, Own, PolicyName};
 use crate::outcome::Outcome;
@@ -113,6 +115,22 @@ pub fn play(
     stop: &AtomicBool,
     progress: &Progress,
 ) -> Result<Vec<Played>, ScenarioError> {
+    play_ranked(plan, &[], stop, progress)
+}
+
+/// The rule that a policy name such as `spare` or `spare:-classes` selects, and the components that follow it.
+fn ranking_of<'a>(name: &'a str, rankings: &[Ranking]) -> Option<(Ranking, &'a str)> {
+    let (base, parts) = name.split_once(':').unwrap_or((name, ""));
+    Some((*rankings.iter().find(|it| it.name == base)?, parts))
+}
+
+/// Like [`play`]. A production engine with the name of one of the `rankings` uses that rule.
+fn play_ranked(
+    plan: &Plan<'_>,
+    rankings: &[Ranking],
+    stop: &AtomicBool,
+    progress: &Progress,
+) -> Result<Vec<Played>, ScenarioError> {
     let mut cases = Vec::new();
     for seed in &plan.seeds {
         cases.push(plan.scenario.case(*seed)?);
@@ -144,24 +162,52 @@ pub fn play(
                 trace: sink,
                 helpers,
             };
-            let (outcome, replicas) = match player {
-                Player::Starling(policy) => sim::run_with_replicas(case, name, policy, watch),
-                _ => (player.run(case, name, watch), Vec::new()),
+            let played = match player {
+                Player::Starling(policy) => {
+                    let rule = (policy, ranking_of(name, rankings).map(|(rule, _)| rule));
+                    run_engine(plan.scenario, case, name, rule, watch, progress)
+                }
+                _ => judge(plan.scenario, player, case, player.run(case, name, watch)),
             };
-            if stop.load(Ordering::Relaxed) {
-                return None;
-            }
-            let mut played = judge(plan.scenario, player, case, outcome);
-            played.run = played.run.with_replicas(replicas);
-            Some(played)
+            (!stop.load(Ordering::Relaxed)).then_some(played)
         },
     );
     Ok(runs.into_iter().flatten().flatten().collect())
 }
 
+/// Runs and judges a case of the production engine.
+fn run_engine(
+    scenario: &Scenario,
+    case: &Case,
+    name: &str,
+    rule: (Policy, Option<Ranking>),
+    watch: Watch<'_>,
+    progress: &Progress,
+) -> Played {
+    let player = Player::Starling(rule.0);
+    let Some(snapshot) = scenario.snapshot() else {
+        let finished = sim::run_ranked(case, name, rule, watch);
+        let run = Run::new(case, finished.outcome).with_replicas(finished.replicas);
+        return check(scenario, player, run);
+    };
+    let (finished, drift) = snapshot.replay.run(case, name, rule, watch);
+    if let Some(drift) = drift {
+        progress.line(&format!(
+            "warning: {name}, seed {}: {}",
+            case.seed,
+            plain(&drift)
+        ));
+    }
+    let jobs = snapshot.replay.jobs().map(|(_, name)| name);
+    check(scenario, player, Run::of_snapshot(case, finished, jobs))
+}
+
 /// Measures an outcome and checks it against the scenario's expectations.
 pub fn judge(scenario: &Scenario, player: Player, case: &Case, outcome: Outcome) -> Played {
-    let run = Run::new(case, outcome);
+    check(scenario, player, Run::new(case, outcome))
+}
+
+fn check(scenario: &Scenario, player: Player, run: Run) -> Played {
     let mut missed = Vec::new();
     if matches!(player, Player::Starling(_)) {
         for expected in &scenario.expect().metrics {

@@ -4,6 +4,7 @@
 //! Each outcome is reduced to a [`Run`] as soon as it is available, because an outcome with many tasks is large. A
 //! [`Report`] holds the runs by policy and seed.
 
+mod affected;
 mod curves;
 mod data;
 mod figures;

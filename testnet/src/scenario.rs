@@ -15,6 +15,7 @@
 //! | `fault`, `churn`, `timeline` | faults and their resulting timeline |
 //! | `sharing` | projects, drains, named resources and the options of jobs |
 //! | `expect`, `settings` | expectations; simulator settings |
+//! | `synthetic`, `snapshot` | the two sources of machines and jobs: generators, or a real cluster |
 //! | `change` | overrides of scenario keys |
 //!
 //! The workload is in [`crate::workload`].
@@ -34,6 +35,8 @@ pub(crate) mod reader;
 mod settings;
 pub(crate) mod sharing;
 pub(crate) mod sheet;
+mod snapshot;
+mod synthetic;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -44,19 +47,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_placement::Capability;
-
-use crate::case::{Case, EstimateSource, Network, Project, SimSettings};
-use crate::truth::Truth;
-use crate::workload::{Drawn, Scene, Workload};
+use crate::case::{Case, SimSettings};
 use churn::Churn;
-use cluster::{Cluster, Fleet};
+use cluster::Fleet;
 use fault::FaultSpec;
 use reader::Table;
-use sharing::DrainSpec;
-use truth::TruthSpec;
-
 use settings::Settings;
+use sharing::DrainSpec;
+pub(crate) use snapshot::Recorded;
+use synthetic::Synthetic;
 
 pub use change::Change;
 pub use cluster::MOST_MACHINES;
@@ -73,20 +72,19 @@ pub struct Scenario {
     about: String,
     seeds: RangeInclusive<u64>,
     policies: Vec<(At, String)>,
-    cluster: Cluster,
-    /// Overrides the scenario's number of machines.
-    nodes: Option<u32>,
-    truth: TruthSpec,
-    beliefs: EstimateSource,
-    network: Network,
-    gossip_period: Duration,
-    workload: Workload,
+    source: Source,
     faults: Vec<FaultSpec>,
     churn: Churn,
-    projects: Vec<Project>,
     drains: Vec<DrainSpec>,
     expect: Expect,
     settings: Settings,
+}
+
+/// The source of the machines, the network and the jobs.
+#[derive(Clone, Debug)]
+enum Source {
+    Synthetic(Box<Synthetic>),
+    Snapshot(Arc<Recorded>),
 }
 
 /// Reads and validates a scenario file. Paths in it are relative to its directory.
@@ -95,19 +93,28 @@ pub struct Scenario {
 ///
 /// Fails if the scenario is invalid. The error names the file, line and key.
 pub fn load(path: &Path) -> Result<Scenario, ScenarioError> {
-    let file = path.display().to_string();
-    let text = std::fs::read_to_string(path).map_err(|error| {
+    let base = path.parent().unwrap_or_else(|| Path::new(""));
+    parse(&read_text(path)?, &path.display().to_string(), base)
+}
+
+/// The text of a scenario file. A snapshot in JSON is converted to TOML.
+pub(crate) fn read_text(path: &Path) -> Result<String, ScenarioError> {
+    let unreadable = |cause: String| {
         let at = At {
-            file: Arc::from(file.as_str()),
+            file: Arc::from(path.display().to_string()),
             line: 1,
             key: String::new(),
         };
         at.error(
-            format!("cannot read the file: {error}"),
-            "specify a scenario file, for example scenarios/three-pis.toml",
+            format!("cannot read the file: {cause}"),
+            "specify a scenario file, or the output of `starling snapshot`",
         )
-    })?;
-    parse(&text, &file, path.parent().unwrap_or_else(|| Path::new("")))
+    };
+    let text = std::fs::read_to_string(path).map_err(|error| unreadable(error.to_string()))?;
+    match text.trim_start().starts_with('{') {
+        true => snapshot::from_json(&text).map_err(unreadable),
+        false => Ok(text),
+    }
 }
 
 /// Parses and validates the text of a scenario. Errors refer to it as `file`, and paths in it are relative to `base`.
@@ -116,52 +123,69 @@ pub fn load(path: &Path) -> Result<Scenario, ScenarioError> {
 ///
 /// As [`load`].
 pub fn parse(text: &str, file: &str, base: &Path) -> Result<Scenario, ScenarioError> {
-    let scenario = reader::with_root(text, file, |root| Scenario::read(root, base))?;
+    let scenario = reader::with_root(text, file, |root| Scenario::read(root, text, base))?;
     // Check the names in faults against the generated machines.
     let fleet = scenario.fleet(*scenario.seeds.start())?;
     scenario.check_faults(&fleet)?;
     Ok(scenario)
 }
 
-const KEYS: [&str; 16] = [
-    "name", "about", "seed", "seeds", "policies", "cluster", "truth", "beliefs", "network",
-    "workload", "fault", "churn", "expect", "sim", "project", "drain",
+/// The keys of every scenario. Its source has further ones.
+const KEYS: [&str; 10] = [
+    "name", "about", "seed", "seeds", "policies", "fault", "churn", "expect", "sim", "drain",
 ];
 
 impl Scenario {
-    fn read(root: Table<'_>, base: &Path) -> Result<Self, ScenarioError> {
-        let root = root.only(&KEYS)?;
-        let text = |key: &str| {
-            root.get(key)
-                .map_or(Ok(""), |value| value.text("a string"))
-                .map(str::to_owned)
+    fn read(root: Table<'_>, text: &str, base: &Path) -> Result<Self, ScenarioError> {
+        let only = |own: &[&str]| root.clone().only(&[&KEYS, own].concat());
+        let source = if root.has("format") {
+            Source::Snapshot(Arc::new(Recorded::read(&only(&snapshot::KEYS)?, text)?))
+        } else {
+            Source::Synthetic(Box::new(Synthetic::read(&only(&synthetic::KEYS)?, base)?))
         };
-        let truth = TruthSpec::read(&root, base)?;
-        let cluster = Cluster::read(&root, &truth, base)?;
-        let (network, gossip_period) = network::read(&root, &cluster, base)?;
-        let name = root.need("name", "a name, for example name = \"three Pis\"")?;
+        let text = |key: &str, default| {
+            let text = root.get(key).map(|value| value.text("a string"));
+            text.unwrap_or(Ok(default)).map(str::to_owned)
+        };
         let policies = root
             .get("policies")
             .map_or(Ok(Vec::new()), |value| value.texts("the name of a policy"))?;
         Ok(Self {
-            name: name.text("a string")?.to_owned(),
-            about: text("about")?,
+            name: text("name", "snapshot")?,
+            about: text("about", "")?,
             seeds: seeds(&root)?,
             policies,
-            nodes: None,
-            beliefs: truth::beliefs(&root)?,
-            network,
-            gossip_period,
-            workload: Workload::read(&root, &truth.classes(), &cluster.platforms, base)?,
+            source,
             faults: fault::read(&root)?,
             churn: Churn::read(&root, base)?,
-            projects: sharing::projects(&root)?,
             drains: DrainSpec::read(&root)?,
             expect: Expect::read(&root)?,
             settings: Settings::read(&root)?,
-            cluster,
-            truth,
         })
+    }
+
+    /// The real cluster in which the scenario begins, if it is a snapshot.
+    pub(crate) fn snapshot(&self) -> Option<&Recorded> {
+        match &self.source {
+            Source::Synthetic(_) => None,
+            Source::Snapshot(recorded) => Some(recorded),
+        }
+    }
+
+    /// Refuses a snapshot, for a command or an option that needs generated machines and jobs.
+    #[doc(hidden)]
+    pub fn refuse_snapshot(&self, user: &str) -> Result<(), ScenarioError> {
+        self.synthetic(user).map(|_| ())
+    }
+
+    fn synthetic(&self, user: &str) -> Result<&Synthetic, ScenarioError> {
+        match &self.source {
+            Source::Synthetic(synthetic) => Ok(synthetic),
+            Source::Snapshot(recorded) => Err(recorded.at.error(
+                format!("`{user}` does not support snapshots"),
+                "use a scenario with `[cluster]` and `[workload]`",
+            )),
+        }
     }
 
     /// Returns the scenario's name.
@@ -201,7 +225,10 @@ impl Scenario {
 
     /// Whether the scenario has projects, drains or options of jobs, which only the production engine supports.
     pub fn uses_sharing(&self) -> bool {
-        !self.projects.is_empty() || !self.drains.is_empty() || self.workload.has_options()
+        match &self.source {
+            Source::Synthetic(it) => it.uses_sharing() || !self.drains.is_empty(),
+            Source::Snapshot(_) => true,
+        }
     }
 
     /// The seeds to run, one after the other.
@@ -216,17 +243,26 @@ impl Scenario {
 
     /// Names of the groups of jobs, by [`crate::case::Job::group`].
     pub fn groups(&self) -> Vec<String> {
-        self.workload.groups()
+        match &self.source {
+            Source::Synthetic(it) => it.workload.groups(),
+            Source::Snapshot(_) => Vec::new(),
+        }
     }
 
     /// Names of the zones, by [`crate::case::Machine::zone`].
     pub fn zones(&self) -> &[String] {
-        &self.cluster.zones
+        match &self.source {
+            Source::Synthetic(it) => &it.cluster.zones,
+            Source::Snapshot(it) => &it.zones,
+        }
     }
 
     /// Returns the number of machines in a case.
     pub fn nodes(&self) -> u32 {
-        self.nodes.unwrap_or_else(|| self.cluster.size())
+        match &self.source {
+            Source::Synthetic(it) => it.nodes.unwrap_or_else(|| it.cluster.size()),
+            Source::Snapshot(it) => u32::try_from(it.replay.machines().count()).unwrap_or(u32::MAX),
+        }
     }
 
     /// Returns the scenario scaled to `nodes` machines, keeping the proportions of its groups. A `load` is preserved,
@@ -236,14 +272,16 @@ impl Scenario {
     ///
     /// Fails if `nodes` is 0 or above [`MOST_MACHINES`], or if a fault names a machine that no longer exists.
     pub fn with_nodes(&self, nodes: u32) -> Result<Self, ScenarioError> {
+        let mut synthetic = Box::new(self.synthetic("--nodes")?.clone());
         if nodes == 0 || nodes > MOST_MACHINES {
-            return Err(self.cluster.at().error(
+            return Err(synthetic.cluster.at().error(
                 format!("invalid number of machines: {nodes}"),
                 format!("specify 1 to {MOST_MACHINES} machines"),
             ));
         }
+        synthetic.nodes = Some(nodes);
         let scenario = Self {
-            nodes: Some(nodes),
+            source: Source::Synthetic(synthetic),
             ..self.clone()
         };
         let fleet = scenario.fleet(*scenario.seeds.start())?;
@@ -258,60 +296,42 @@ impl Scenario {
     /// Fails on errors that only appear during generation: too many tasks, or a load that cannot be computed.
     pub fn case(&self, seed: u64) -> Result<Case, ScenarioError> {
         let fleet = self.fleet(seed)?;
-        let truth = self.truth.draw(seed, &self.cluster.platforms);
-        let drawn = self.workload.draw(Scene {
-            fleet: &fleet,
-            truth: &truth,
-            seed,
-        })?;
-        let faults = timeline::draw(
-            &self.faults,
-            &self.churn,
-            &fleet,
-            self.network.loss,
-            seed,
-            drawn.submitted_until,
-        )?;
-        let last_fault = faults.last().map_or(Duration::ZERO, |fault| fault.at);
-        let drain = self
-            .settings
-            .drain
-            .unwrap_or_else(|| default_drain(&drawn, &truth));
-        let mut sharing = drawn.sharing;
-        sharing.projects.clone_from(&self.projects);
+        let (mut case, periods) = match &self.source {
+            Source::Synthetic(it) => it.case(&fleet, seed)?,
+            Source::Snapshot(it) => it.case(),
+        };
+        let (loss, until) = (case.network.loss, periods.submission);
+        let faults = timeline::draw(&self.faults, &self.churn, &fleet, loss, seed, until)?;
         for drain in &self.drains {
-            sharing
+            case.sim
+                .sharing
                 .drains
-                .push(drain.resolve(&fleet.machines, &faults)?);
+                .push(drain.resolve(&fleet.machines)?);
         }
+        let last_fault = faults.last().map_or(Duration::ZERO, |fault| fault.at);
+        let drain = self.settings.drain.unwrap_or(periods.drain);
+        let end = until.max(last_fault).saturating_add(drain);
         Ok(Case {
             name: self.name.clone(),
             seed,
-            truth: Arc::new(truth),
-            beliefs: self.beliefs,
-            network: self.network.clone(),
-            gossip_period: self.gossip_period,
-            warmup: drawn.warmup,
-            measured_until: drawn.measured_until,
-            end: drawn.submitted_until.max(last_fault).saturating_add(drain),
+            end,
+            measured_until: self.snapshot().map_or(case.measured_until, |_| end),
             machines: fleet.machines,
-            jobs: drawn.jobs,
             faults,
             sim: SimSettings {
-                treatment: self.workload.treatment,
-                sharing,
+                treatment: case.sim.treatment,
+                sharing: case.sim.sharing,
                 ..self.settings.sim.clone()
             },
+            ..case
         })
     }
 
     fn fleet(&self, seed: u64) -> Result<Fleet, ScenarioError> {
-        let mut fleet = self.cluster.draw(self.nodes, seed)?;
-        let Capability { label, value, .. } = Capability::SHARING;
-        for machine in fleet.machines.iter_mut().filter(|_| self.uses_sharing()) {
-            machine.labels.push((label.to_owned(), value.to_owned()));
+        match &self.source {
+            Source::Synthetic(it) => it.fleet(seed, self.uses_sharing()),
+            Source::Snapshot(it) => Ok(it.fleet()),
         }
-        Ok(fleet)
     }
 
     fn check_faults(&self, fleet: &Fleet) -> Result<(), ScenarioError> {
@@ -319,18 +339,12 @@ impl Scenario {
     }
 }
 
-/// Returns 30 s plus half the submission period plus twice the longest task's duration at the lowest speed.
-fn default_drain(drawn: &Drawn, truth: &Truth) -> Duration {
-    let slowest = truth
-        .speed
-        .iter()
-        .flatten()
-        .copied()
-        .filter(|speed| *speed > 0.0)
-        .fold(1.0, f64::min);
-    let longest = drawn.longest.as_secs_f64() / slowest * 2.0;
-    let drain = 30.0 + drawn.submitted_until.as_secs_f64() / 2.0 + longest;
-    amount::seconds(drain).unwrap_or(Duration::from_secs(86_400))
+/// The periods of a workload.
+struct Periods {
+    /// Jobs arrive, and faults repeat, until this time.
+    submission: Duration,
+    /// The default of `sim.drain`.
+    drain: Duration,
 }
 
 /// Reads the keys `seed` and `seeds`.

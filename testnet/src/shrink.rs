@@ -49,6 +49,7 @@ pub fn shrink(
         runs: 0,
     };
     let scenario = parse(text, "scenario", base)?;
+    scenario.refuse_snapshot("shrink")?;
     let Some(mut complaint) = shrinker.fails(&scenario)? else {
         return Ok(None);
     };

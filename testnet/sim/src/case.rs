@@ -136,7 +136,7 @@ pub struct Project {
     pub quota: Amounts,
 }
 
-/// The drain of a machine whose daemon has run since the start.
+/// The drain of a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Drain {
@@ -144,8 +144,10 @@ pub struct Drain {
     pub at: Duration,
     /// Index into [`Case::machines`].
     pub machine: u32,
-    /// Time from the start of the drain until the remaining tasks are evicted.
+    /// Time from the start of the drain until the remaining tasks are evicted. [`Duration::MAX`] is never.
     pub deadline: Duration,
+    /// Time until the machine accepts tasks again.
+    pub length: Option<Duration>,
 }
 
 /// The job file settings for failure handling, applied to all jobs of a case. Rival policies ignore them.

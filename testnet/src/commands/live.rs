@@ -120,6 +120,9 @@ fn predict(
 
 fn read(args: &Args) -> Result<(Scenario, String), String> {
     let scenario = scenario::load(&args.scenario).map_err(|error| error.to_string())?;
+    scenario
+        .refuse_snapshot("live")
+        .map_err(|error| error.to_string())?;
     let text = std::fs::read_to_string(&args.scenario).map_err(|error| error.to_string())?;
     Ok((scenario, text))
 }

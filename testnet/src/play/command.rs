@@ -1,5 +1,7 @@
-//! The `sim` command: simulates a scenario and compares policies. Programs with custom policies call [`run_with`].
+//! The `sim` command: simulates a scenario and compares policies. Programs with custom policies call [`run_with`]
+//! or [`run_with_rankings`].
 
+use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -9,7 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::Parser;
 use starling_sim::cli::{FAILED, interrupted, threads, trace_to, wrong};
 
-use super::{Plan, Played, Player, STARLING, play};
+use super::{Plan, Played, Player, STARLING, play_ranked, ranking_of};
+use crate::Ranking;
 use crate::model::{self, Own};
 use crate::report::progress::Progress;
 use crate::report::{Report, ReportError, Run, Sweep};
@@ -22,7 +25,7 @@ const STOPPED: u8 = 130;
 /// Simulate a scenario in virtual time, running the production engine and baseline policies on the same cases.
 #[derive(Parser)]
 pub struct Args {
-    /// The scenario file. See testnet/scenarios for examples and a description of the format.
+    /// A scenario file, or the output of `starling snapshot`. The manual describes both under Experiments.
     scenario: PathBuf,
     /// Run only this seed.
     #[arg(long, conflicts_with = "seeds")]
@@ -78,19 +81,49 @@ pub fn run_with(own: &[Own]) -> ExitCode {
     main(&Args::parse(), own)
 }
 
+/// Runs `sim` with these arguments, of which the first is the program's name. Each of the `rankings` is a policy: the
+/// production engine with that rule. Without `--policy`, they run beside the default rule.
+pub fn run_with_rankings(
+    args: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    rankings: &[Ranking],
+) -> ExitCode {
+    let is_taken = |at: usize, name: &str| {
+        let is_plain = name.starts_with(char::is_alphabetic) && !name.contains([':', ',', ' ']);
+        let is_repeated = rankings[..at].iter().any(|it| it.name == name);
+        !is_plain || is_repeated || name == "list" || Player::parse(name).is_ok()
+    };
+    match (0..).zip(rankings).find(|(at, it)| is_taken(*at, it.name)) {
+        Some((_, rule)) => wrong(format!(
+            "a rule cannot have the name `{}`; choose one word that no other policy has",
+            rule.name
+        )),
+        None => run(&Args::parse_from(args), &[], rankings),
+    }
+}
+
 /// Runs the command. `own` holds custom policies in addition to the built-in ones.
 pub fn main(args: &Args, own: &[Own]) -> ExitCode {
+    run(args, own, &[])
+}
+
+fn run(args: &Args, own: &[Own], rankings: &[Ranking]) -> ExitCode {
     if args.policy.as_deref() == Some("list") {
         println!(
             "starling: the production engine; starling:-PART disables one component of its placement policy"
         );
+        for rule in rankings {
+            println!(
+                "{}: the production engine with a custom ranking rule",
+                rule.name
+            );
+        }
         let own = own.iter().map(|own| (own.name, own.about));
         for (name, meaning) in own.chain(model::names().iter().copied()) {
             println!("{name}: {meaning}");
         }
         return ExitCode::SUCCESS;
     }
-    study(args, own).unwrap_or_else(wrong)
+    study(args, own, rankings).unwrap_or_else(wrong)
 }
 
 /// A scenario with the values of one point of a study.
@@ -101,9 +134,14 @@ struct Point {
     text: String,
 }
 
-fn study(args: &Args, own: &[Own]) -> Result<ExitCode, String> {
+fn study(args: &Args, own: &[Own], rankings: &[Ranking]) -> Result<ExitCode, String> {
     let points = points(args)?;
-    let players = players(args, &points[0].scenario, own)?;
+    let players = players(args, &points[0].scenario, own, rankings)?;
+    let snapshot = points[0].scenario.snapshot();
+    let in_reality = snapshot.and_then(|it| it.affected.clone());
+    for note in snapshot.iter().flat_map(|it| &it.notes) {
+        eprintln!("note: {note}");
+    }
     let mut trace = args.trace.as_deref().map(trace_to).transpose()?;
     let stop =
         interrupted().map_err(|error| format!("cannot install the Ctrl-C handler: {error}"))?;
@@ -112,7 +150,13 @@ fn study(args: &Args, own: &[Own]) -> Result<ExitCode, String> {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let played = play_point(args, &point, players.clone(), trace.take(), &stop)?;
+        let played = play_point(
+            args,
+            &point,
+            (players.clone(), rankings),
+            trace.take(),
+            &stop,
+        )?;
         failed |= report_failures(args, &point, &played);
         let runs: Vec<Run> = played.into_iter().map(|played| played.run).collect();
         if !runs.is_empty() {
@@ -125,6 +169,11 @@ fn study(args: &Args, own: &[Own]) -> Result<ExitCode, String> {
         return Ok(ExitCode::from(STOPPED));
     }
     show(args, reports)?;
+    match in_reality.filter(|_| !args.json) {
+        Some(jobs) if jobs.is_empty() => println!("affected in reality: no job"),
+        Some(jobs) => println!("affected in reality: {}", jobs.join(", ")),
+        None => {}
+    }
     if stop.load(Ordering::Relaxed) {
         eprintln!("interrupted: only completed runs are shown");
         return Ok(ExitCode::from(STOPPED));
@@ -139,7 +188,7 @@ fn study(args: &Args, own: &[Own]) -> Result<ExitCode, String> {
 fn points(args: &Args) -> Result<Vec<Point>, String> {
     // Load the unmodified file first, so that its errors have correct line numbers.
     scenario::load(&args.scenario).map_err(|error| error.to_string())?;
-    let mut text = std::fs::read_to_string(&args.scenario).map_err(|error| error.to_string())?;
+    let mut text = scenario::read_text(&args.scenario).map_err(|error| error.to_string())?;
     let (fixed, varied): (Vec<&Change>, Vec<&Change>) =
         args.set.iter().partition(|change| change.values.len() == 1);
     for change in fixed {
@@ -175,8 +224,9 @@ fn point(args: &Args, value: Option<String>, text: String) -> Result<Point, Stri
             // The line numbers would not match the file.
             false => {
                 let complaint = error.complaint();
-                let (key, problem) = (&complaint.at.key, &complaint.problem);
-                format!("--set: {key}: {problem}; {}", complaint.remedy)
+                let key = Some(&*complaint.at.key).filter(|key| !key.is_empty());
+                let key = key.map(|key| format!("{key}: ")).unwrap_or_default();
+                format!("--set: {key}{}; {}", complaint.problem, complaint.remedy)
             }
         })?;
     let scenario = match args.nodes {
@@ -192,25 +242,38 @@ fn point(args: &Args, value: Option<String>, text: String) -> Result<Point, Stri
     })
 }
 
-fn players(args: &Args, scenario: &Scenario, own: &[Own]) -> Result<Vec<(String, Player)>, String> {
-    let known = |name: &str| Player::parse_with(name, own).map(|_| ());
+fn players(
+    args: &Args,
+    scenario: &Scenario,
+    own: &[Own],
+    rankings: &[Ranking],
+) -> Result<Vec<(String, Player)>, String> {
+    let parse = |name: &str| match ranking_of(name, rankings) {
+        Some((_, parts)) => Player::parse(&format!("{STARLING}:{parts}")),
+        None => Player::parse_with(name, own),
+    };
     scenario
-        .check_policies(known)
+        .check_policies(|name| parse(name).map(|_| ()))
         .map_err(|error| error.to_string())?;
     let mut names = match &args.policy {
         Some(list) => split(list),
-        None => scenario.policies().map(str::to_owned).collect(),
+        None if rankings.is_empty() => scenario.policies().map(str::to_owned).collect(),
+        None => {
+            let names = [STARLING]
+                .into_iter()
+                .chain(rankings.iter().map(|it| it.name));
+            names.map(str::to_owned).collect()
+        }
     };
     if names.is_empty() {
         names.push(STARLING.to_owned());
     }
     let player = |name: String| {
-        let player = Player::parse_with(&name, own);
-        let player = player.map_err(|why| format!("--policy: {why}"))?;
+        let player = parse(&name).map_err(|why| format!("--policy: {why}"))?;
         if scenario.uses_sharing() && !matches!(player, Player::Starling(_)) {
             return Err(format!(
-                "the policy `{name}` does not support projects, priorities, named resources, gangs, placement rules or \
-                 drains, which the scenario uses; run it with --policy {STARLING}"
+                "the policy `{name}` does not support projects, priorities, named resources, gangs, placement rules, \
+                 drains or snapshots, which the scenario uses; run it with --policy {STARLING}"
             ));
         }
         Ok((name, player))
@@ -221,7 +284,7 @@ fn players(args: &Args, scenario: &Scenario, own: &[Own]) -> Result<Vec<(String,
 fn play_point(
     args: &Args,
     point: &Point,
-    players: Vec<(String, Player)>,
+    (players, rankings): (Vec<(String, Player)>, &[Ranking]),
     trace: Option<Sink>,
     stop: &AtomicBool,
 ) -> Result<Vec<Played>, String> {
@@ -245,7 +308,7 @@ fn play_point(
         threads: args.threads.unwrap_or_else(threads),
         trace: Mutex::new(trace),
     };
-    let played = play(&plan, stop, &progress);
+    let played = play_ranked(&plan, rankings, stop, &progress);
     progress.finish();
     played.map_err(|error| error.to_string())
 }
@@ -293,7 +356,10 @@ fn report_failures(args: &Args, point: &Point, played: &[Played]) -> bool {
             varied.unwrap_or(&change.values[0])
         )
     });
-    let set: String = set.collect();
+    let mut set: String = set.collect();
+    if point.scenario.snapshot().is_none() {
+        set.insert_str(0, &format!(" --nodes {}", point.scenario.nodes()));
+    }
     for Played { run, missed } in played {
         for text in run.violations.iter().chain(missed) {
             failed = true;
@@ -301,10 +367,9 @@ fn report_failures(args: &Args, point: &Point, played: &[Played]) -> bool {
         }
         if !run.violations.is_empty() || !missed.is_empty() {
             eprintln!(
-                "replay: starling-testnet sim {} --seed {} --nodes {}{set} --policy {} --trace trace.log",
+                "replay: starling-testnet sim {} --seed {}{set} --policy {} --trace trace.log",
                 args.scenario.display(),
                 run.seed,
-                point.scenario.nodes(),
                 run.policy
             );
         }

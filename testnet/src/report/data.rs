@@ -3,6 +3,7 @@
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
 
+use super::affected::Affected;
 use super::{Distribution, Facts, Measures, Policy, Report, Run, names};
 use crate::outcome::Moment;
 
@@ -122,6 +123,8 @@ struct OneRun<'a> {
     violations: &'a [String],
     faults: usize,
     measures: &'a Measures,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    affected: Option<&'a [Affected]>,
     response: &'a Distribution,
     course: Course,
 }
@@ -136,6 +139,7 @@ impl<'a> OneRun<'a> {
             violations: &run.violations,
             faults: run.facts.faults.len(),
             measures: &run.measures,
+            affected: run.measures.affected.as_deref(),
             response: &run.response,
             course: Course::of(&run.course),
         }

@@ -30,6 +30,13 @@ impl Report {
         self.facts(&mut page);
         page += "</header>\n";
         self.violations(&mut page);
+        let affected = escape(&self.affected());
+        if !affected.is_empty() {
+            let _ = writeln!(
+                page,
+                "<section>\n<h2>Affected jobs</h2>\n<pre>{affected}</pre>\n</section>"
+            );
+        }
         if self.shows_recovery() {
             self.measures(&mut page, "Availability and recovery", &RECOVERY);
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
+use super::affected::Affected;
 use super::load;
 use super::names::names;
 use super::stats::{mean, quantile};
@@ -18,6 +19,8 @@ pub struct Measures {
     values: BTreeMap<&'static str, f64>,
     /// Empty if the run has no services, or its policy does not track them.
     pub(super) replicas: Replicas,
+    /// `None` unless the run began in a snapshot.
+    pub(super) affected: Option<Vec<Affected>>,
 }
 
 impl Measures {

@@ -62,6 +62,10 @@ impl Report {
         if self.seeds().len() > 1 {
             let _ = writeln!(text, "{:<width$}  95% confidence interval over seeds", "±");
         }
+        let affected = self.affected();
+        if !affected.is_empty() {
+            let _ = writeln!(text, "\n{affected}");
+        }
         text
     }
 
@@ -228,7 +232,7 @@ pub(super) fn best(report: &Report, name: &Name, row: &[Option<Estimate>]) -> Op
 }
 
 /// Replaces control characters, because names come from files and a terminal would interpret them.
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     text.chars()
         .map(|c| if c.is_control() { ' ' } else { c })
         .collect()

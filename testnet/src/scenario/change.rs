@@ -1,11 +1,13 @@
 //! Overrides of scenario keys for parameter studies: `workload.load=0.5,0.7,0.9`.
 
+use starling_api::text::qualified;
 use toml::{Table, Value};
 
 /// A key and the values to run it with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Dotted path of the key. An array of tables selects its first element, or an index as in `fault:1.for`.
+    /// Dotted path of the key. An array of tables selects its first element, or an index as in `fault:1.for`, a name as
+    /// in `jobs:home/db.pending`, or all elements as in `nodes:*.cpu`.
     pub key: String,
     /// Values in TOML syntax. Strings may be unquoted.
     pub values: Vec<String>,
@@ -41,28 +43,48 @@ impl Change {
         let given = given.ok().and_then(|mut table| table.remove("value"));
         let given = given.unwrap_or_else(|| Value::String(value.to_owned()));
         let (tables, last) = self.key.rsplit_once('.').unwrap_or(("", &self.key));
-        let mut at = &mut root;
+        let mut selected = vec![&mut root];
         for name in tables.split('.').filter(|name| !name.is_empty()) {
-            at = enter(at, name).ok_or_else(|| {
-                format!("`{name}` in `{}` is not a table of the scenario", self.key)
-            })?;
+            selected = Vec::from_iter(selected.into_iter().flat_map(|table| enter(table, name)));
+            if selected.is_empty() {
+                let key = &self.key;
+                return Err(format!(
+                    "`{name}` in `{key}` is not a table of the scenario"
+                ));
+            }
         }
-        at.insert(last.to_owned(), given);
+        for table in selected {
+            table.insert(last.to_owned(), given.clone());
+        }
         toml::to_string(&root).map_err(|error| error.to_string())
     }
 }
 
-/// Returns the table `name`, creating it if missing. In an array, selects the index after `:`, or the first element.
-fn enter<'a>(table: &'a mut Table, name: &str) -> Option<&'a mut Table> {
-    let (name, number) = name.split_once(':').unwrap_or((name, "0"));
+/// Returns the table `name`, creating it if missing. In an array, selects by the text after `:`, or the first element.
+fn enter<'a>(table: &'a mut Table, name: &str) -> Vec<&'a mut Table> {
+    let (name, selector) = name.split_once(':').unwrap_or((name, "0"));
     let inner = table
         .entry(name)
         .or_insert_with(|| Value::Table(Table::new()));
+    let is_selected = |(index, table): &(usize, &mut Table)| match selector.parse::<usize>() {
+        Ok(number) => number == *index,
+        Err(_) => selector == "*" || name_of(table).is_some_and(|name| name == selector),
+    };
     match inner {
-        Value::Table(table) => Some(table),
-        Value::Array(list) => list.get_mut(number.parse::<usize>().ok()?)?.as_table_mut(),
-        _ => None,
+        Value::Table(table) => vec![table],
+        Value::Array(list) => {
+            let tables = list.iter_mut().filter_map(Value::as_table_mut).enumerate();
+            tables.filter(is_selected).map(|(_, table)| table).collect()
+        }
+        _ => Vec::new(),
     }
+}
+
+/// The name of an element. That of a snapshot's job is in its `spec`, and includes the project.
+fn name_of(table: &Table) -> Option<String> {
+    let table = table.get("spec").and_then(Value::as_table).unwrap_or(table);
+    let text = |key| table.get(key).and_then(Value::as_str).unwrap_or_default();
+    qualified(text("project"), text("name"))
 }
 
 /// Splits at commas outside quotes and brackets, so that `{ uniform = ["1s", "3s"] }` is one value.

@@ -1,6 +1,7 @@
 //! Projects, drains, named resources, and the keys by which jobs share a cluster.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use starling_placement::Amounts;
 use starling_placement::items::{self, MAX_ITEMS, WHOLE, is_resource_name};
@@ -9,7 +10,7 @@ use starling_wire::JobSpec;
 use super::amount;
 use super::error::{At, ScenarioError};
 use super::reader::{Table, Value};
-use crate::case::{Drain, Fault, FaultKind, JobOptions, Machine, Project};
+use crate::case::{Drain, JobOptions, Machine, Project};
 
 /// The keys that [`job_options`] reads for every kind of job.
 pub(crate) const JOB_KEYS: [&str; 8] = [
@@ -167,24 +168,22 @@ impl DrainSpec {
             let machine = table.need("machine", "machine = \"n0\"")?;
             let mut drain = Drain::default();
             drain.at = table.need("at", "at = \"30s\"")?.time()?;
-            drain.deadline = table.need("deadline", "deadline = \"2m\"")?.time()?;
+            let time = |key: &str| table.get(key).map(|value| value.time()).transpose();
+            drain.deadline = time("deadline")?.unwrap_or(Duration::MAX);
+            drain.length = time("for")?;
             Ok(Self {
                 machine: machine.text("the name of a machine")?.to_owned(),
                 at: machine.at,
                 drain,
             })
         };
-        root.tables("drain", &["at", "machine", "deadline"])?
+        root.tables("drain", &["at", "machine", "deadline", "for"])?
             .iter()
             .map(one)
             .collect()
     }
 
-    pub(super) fn resolve(
-        &self,
-        machines: &[Machine],
-        faults: &[Fault],
-    ) -> Result<Drain, ScenarioError> {
+    pub(super) fn resolve(&self, machines: &[Machine]) -> Result<Drain, ScenarioError> {
         let names = machines.iter().map(|machine| machine.name.as_str());
         let Some((_, index)) = names
             .clone()
@@ -196,16 +195,6 @@ impl DrainSpec {
                 .at
                 .error(problem, amount::instead(&self.machine, names)));
         };
-        let boots = |fault: &Fault| matches!(&fault.what, FaultKind::Boot { machines } if machines.contains(&index));
-        if faults
-            .iter()
-            .any(|fault| fault.at <= self.drain.at && boots(fault))
-        {
-            return Err(self.at.error(
-                "the machine boots before its drain",
-                "drain a machine that is up from the start",
-            ));
-        }
         let mut drain = self.drain;
         drain.machine = index;
         Ok(drain)

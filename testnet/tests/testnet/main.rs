@@ -4,7 +4,9 @@
 mod ahead;
 mod live;
 mod pairs;
+mod ranking;
 mod scenarios;
+mod snapshots;
 mod targets;
 mod tidy;
 mod whatif;

@@ -8,14 +8,14 @@ fn examples() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios")
 }
 
-fn testnet(words: &[&str]) -> Output {
+pub(crate) fn testnet(words: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_starling-testnet"))
         .args(words)
         .output()
         .unwrap()
 }
 
-fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 

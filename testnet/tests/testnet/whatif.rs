@@ -8,9 +8,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use starling_api::PartitionView;
 use starling_api::whatif::{Cause, Prediction, Snapshot};
 use starling_fleet::fleet::Fleet;
+use starling_fleet::network::TestNetwork;
 use tempfile::TempDir;
+
+use crate::scenarios::{testnet, text};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -28,11 +32,21 @@ struct Cluster {
 
 impl Cluster {
     async fn start(nodes: usize) -> Option<Self> {
+        Self::start_on(None, nodes).await
+    }
+
+    async fn start_on(network: Option<&TestNetwork>, nodes: usize) -> Option<Self> {
         let (daemon, dir) = (daemon()?, tempfile::tempdir().unwrap());
+        let program = network.map(|it| it.program(dir.path(), &daemon).unwrap());
         let flags = ["--no-containers", "--no-vms", "--probe-budget", "0"];
-        let fleet = Fleet::start(&daemon, dir.path(), nodes, &flags)
-            .await
-            .unwrap();
+        let fleet = Fleet::start(
+            program.as_ref().unwrap_or(&daemon),
+            dir.path(),
+            nodes,
+            &flags,
+        )
+        .await
+        .unwrap();
         std::fs::create_dir(dir.path().join("starts")).unwrap();
         Some(Self { fleet, daemon, dir })
     }
@@ -74,6 +88,25 @@ impl Cluster {
                 return;
             }
             assert!(Instant::now() < deadline, "{snapshot:#?}");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until a node knows of a partition, which has healed or not.
+    async fn await_partition(&self, node: usize, is_healed: bool) {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let found = self.fleet.members[node]
+                .client
+                .partitions()
+                .await
+                .unwrap()
+                .items;
+            let has_healed = |it: &PartitionView| it.ended_at_ms.is_some() && it.silent.is_empty();
+            if !found.is_empty() && found.iter().all(|it| has_healed(it) == is_healed) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{found:#?}");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -137,6 +170,77 @@ async fn a_snapshot_has_no_secrets_and_shows_the_same_weaknesses_as_the_cluster(
             output.status.code() == Some(code) && text.contains(expected),
             "{args}: {text}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_real_partition_is_replayed_with_the_same_affected_jobs() {
+    let network = TestNetwork::create(3);
+    let Ok(network) = network.inspect_err(|it| starling_testing::skipped(&it.to_string())) else {
+        return;
+    };
+    let Some(cluster) = Cluster::start_on(Some(&network), 3).await else {
+        return;
+    };
+    // `web` keeps its replacement, so the present placement differs from that before the partition.
+    let web = json!({"name": "web", "restart": "always", "reconcile": "replacement", "constraints": ["name!=node-0"]});
+    cluster.submit(0, web).await;
+    cluster
+        .submit(
+            0,
+            json!({"name": "db", "restart": "always", "constraints": ["name=node-0"]}),
+        )
+        .await;
+    let starts = || {
+        std::fs::read_dir(cluster.dir.path().join("starts"))
+            .unwrap()
+            .count()
+    };
+    let has_owners = |it: &Snapshot| it.jobs.iter().all(|job| job.owners.len() == 3);
+    cluster
+        .await_snapshot(|it| is_placed(it, 2) && has_owners(it) && starts() == 2)
+        .await;
+    let client = &cluster.fleet.members[0].client;
+    let host = |it: &Snapshot| it.jobs[0].tasks.first().map(|task| task.node.clone());
+    let before = host(&client.snapshot().await.unwrap()).unwrap();
+    let isolated = usize::from(before == "node-2") + 1;
+
+    network.disconnect(isolated).unwrap();
+    cluster.await_snapshot(|_| starts() == 3).await;
+    // The isolated node must notice the partition too.
+    cluster.await_partition(isolated, false).await;
+    network.reconnect(isolated).unwrap();
+    cluster.await_partition(0, true).await;
+    cluster
+        .await_snapshot(|it| is_placed(it, 2) && host(it).is_some_and(|it| it != before))
+        .await;
+    assert_eq!(starts(), 3, "only `web` has started again");
+
+    let file = cluster.dir.path().join("incident");
+    for format in [&[][..], &["--json"]] {
+        let taken = cluster.run(0, &[&["snapshot", "--since", "1h"], format].concat());
+        assert!(taken.status.success(), "{taken:?}");
+        std::fs::write(&file, &taken.stdout).unwrap();
+        let file = file.to_str().unwrap();
+        let replayed = testnet(&["sim", file]);
+        let shown = text(&replayed.stdout);
+        let lists = shown
+            .lines()
+            .filter(|it| it.starts_with("affected") || it.contains("task starts"));
+        let lists = Vec::from_iter(
+            lists
+                .filter_map(|it| it.split(" in 1 of").next())
+                .map(str::trim),
+        );
+        let expected = ["affected with starling:", "web", "affected in reality: web"];
+        assert_eq!(lists, expected, "{}{replayed:?}", text(&taken.stdout));
+        // `whatif` reads the file too, and finds `web` where it was.
+        let moves = cluster
+            .predict(0, &["--snapshot", file, "down", &before])
+            .outcome
+            .unwrap()
+            .moves;
+        assert_eq!(moves[0].from.as_ref(), Some(&before));
     }
 }
 

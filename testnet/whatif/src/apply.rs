@@ -39,7 +39,8 @@ impl Trial<'_> {
         for (position, wanted) in (0..).zip(&file.jobs) {
             // The job gets its real ID when it is submitted.
             let job = Job::unplaced(wanted, JobId(position));
-            let job = job.map_err(|(label, reason)| refused(&label, reason))?;
+            let mut job = job.map_err(|(label, reason)| refused(&label, reason))?;
+            job.shorten_waits();
             let label = job.label.clone();
             let applied = self.apply_job(job, file.replaced.contains(&label));
             applied.map_err(|reason| refused(&label, reason))?;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_api::LinkRoute;
-use starling_api::whatif::SnapshotVolume;
-use starling_engine::SyntheticState;
+use starling_api::whatif::{SnapshotNode, SnapshotVolume};
+use starling_engine::{Config, SyntheticState};
 use starling_gossip::Seed;
 use starling_placement::Resources;
 use starling_placement::items::Items;
@@ -22,20 +22,11 @@ pub(crate) const SNAPSHOT_TIME: Duration = Duration::from_secs(50 * 365 * 86_400
 const JITTER: f64 = 0.1;
 
 /// A world in the state of the snapshot, in which no daemon runs yet.
-pub(crate) fn world(cluster: &Cluster, seed: u64) -> World {
+pub(crate) fn world(cluster: &Cluster, seed: u64, config: Config) -> World {
     let ids: Vec<NodeId> = cluster.nodes.keys().copied().collect();
     let mut options = Options::new(0);
-    for node in cluster.nodes.values().map(|node| &node.facts) {
-        let capacity = Resources {
-            cpu: node.cpu,
-            memory: node.memory,
-            disk: node.disk,
-        };
-        let mut machine = Machine::new(node.name.clone(), 0, capacity);
-        machine.labels = node.labels.clone().into_iter().collect();
-        machine.clock_ahead = SNAPSHOT_TIME;
-        options.machines.push(machine);
-    }
+    options.machines = Vec::from_iter(cluster.nodes.values().map(|node| machine(&node.facts)));
+    options.config = config;
     options.config.classes = Some(Arc::clone(&cluster.classes) as _);
     let mut world = World::from_state(seed, options, &ids, &state(cluster));
     for (id, node) in &cluster.nodes {
@@ -69,6 +60,19 @@ pub(crate) fn world(cluster: &Cluster, seed: u64) -> World {
         }
     }
     world
+}
+
+pub(crate) fn machine(node: &SnapshotNode) -> Machine {
+    let capacity = Resources {
+        cpu: node.cpu,
+        memory: node.memory,
+        disk: node.disk,
+    };
+    let mut machine = Machine::new(node.name.clone(), 0, capacity);
+    machine.labels = node.labels.clone().into_iter().collect();
+    machine.clock_ahead = SNAPSHOT_TIME;
+    machine.up = !node.down;
+    machine
 }
 
 /// Drops all traffic between the nodes of each pair.

@@ -20,7 +20,7 @@ use crate::Invalid;
 use crate::trial::{Fault, FaultKind};
 use crate::waits::{self, Waits};
 
-const ZONE_LABEL: &str = "zone";
+pub(crate) const ZONE_LABEL: &str = "zone";
 const MAX_NODES: usize = 1_024;
 /// Maximum number of names in an error.
 const MAX_NAMED: usize = 20;
@@ -53,7 +53,7 @@ pub(crate) struct Job {
     pub(crate) id: JobId,
     /// The qualified name, or else the ID.
     pub(crate) label: String,
-    /// The spec with a simulated command and shortened waits.
+    /// The spec with a simulated command.
     pub(crate) spec: Arc<JobSpec>,
     pub(crate) owners: Vec<NodeId>,
     pub(crate) actor: NodeId,
@@ -87,7 +87,6 @@ impl Job {
         };
         let startup_ms = job.startup_ms.min(MAX_STARTUP_MS);
         let waits = Waits::of(&spec);
-        waits::shorten(&mut spec);
         spec.class = spec.class_name();
         spec.command = vec!["sim".to_owned(), u32::MAX.to_string()];
         spec.imply_constraints();
@@ -114,6 +113,11 @@ impl Job {
             waits,
             placed: Vec::new(),
         })
+    }
+
+    /// Skips the idle part of its long waits.
+    pub(crate) fn shorten_waits(&mut self) {
+        waits::shorten(Arc::make_mut(&mut self.spec));
     }
 
     /// Whether it has tasks. A schedule has none, and a service may sleep.

@@ -6,6 +6,7 @@
 //!
 //! Each simulated node boots from the rows that the real one has stored, with its tasks running, as after a restart of
 //! the daemon. The engines then decide everything with their default timeouts. `diagnose` only explains their result.
+//! [`Replay`] boots a cluster in the same way, for the faults of a scenario.
 //!
 //! An internal package of `starling-testnet`, without a stable API.
 
@@ -17,6 +18,7 @@ mod cluster;
 mod diagnose;
 mod needs;
 mod outcome;
+mod replay;
 mod trial;
 mod waits;
 
@@ -26,8 +28,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use starling_api::whatif::{
     Cause, Experiment, FileChanges, PredictedOutcome, Prediction, Question, Weakness,
 };
+use starling_engine::Config;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Job};
+pub use crate::replay::Replay;
 use crate::trial::{Fault, FaultKind, Trial};
 
 /// Number of runs of the event in question. Their timers have different phases. Each loss of a survey has one run.
@@ -66,6 +70,7 @@ pub fn predict(
 ) -> Result<Prediction, Invalid> {
     let Experiment { snapshot, question } = experiment;
     let mut cluster = Cluster::read(snapshot)?;
+    cluster.jobs.iter_mut().for_each(Job::shorten_waits);
     let unchanged = FileChanges::default();
     let (first, change) = match question {
         Question::Survey => (None, None),
@@ -166,7 +171,7 @@ fn simulate(
 ) -> Result<(PredictedOutcome, Option<String>), Invalid> {
     let (mut outcomes, mut warning) = (Vec::new(), None);
     for seed in 0..runs {
-        let mut trial = Trial::begin(cluster, seed);
+        let mut trial = Trial::begin(cluster, boot::world(cluster, seed, Config::default()), seed);
         warning = warning.or_else(|| trial.drift());
         let changed = change.map(|file| trial.change(file)).transpose()?;
         outcomes.push(match event {

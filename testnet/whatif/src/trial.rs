@@ -56,12 +56,12 @@ pub(crate) struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    /// Boots the cluster and lets it settle.
-    pub(crate) fn begin(cluster: &'a Cluster, seed: u64) -> Self {
+    /// Boots the cluster's [world](boot::world) and lets it settle.
+    pub(crate) fn begin(cluster: &'a Cluster, world: World, seed: u64) -> Self {
         let positions = cluster.jobs.iter().enumerate();
         let mut trial = Self {
             cluster,
-            world: boot::world(cluster, seed),
+            world,
             jobs: cluster.jobs.clone(),
             positions: positions.map(|(at, job)| (job.id, at)).collect(),
             changed: BTreeSet::new(),
@@ -81,7 +81,7 @@ impl<'a> Trial<'a> {
             trial.lost.insert(*id);
         }
         // The event meets each run's timers in another phase. Five runs cover the interval between renewals of a lease.
-        let phase = Duration::from_millis(seed * 311);
+        let phase = Duration::from_millis(seed % 64 * 311);
         trial.world.run_unchecked(WARM_UP + phase);
         while !trial.is_detected() && trial.elapsed() < HORIZON {
             trial.world.run_unchecked(STEP);
@@ -95,7 +95,7 @@ impl<'a> Trial<'a> {
         }
     }
 
-    fn allow_copies(&mut self, is_allowed: bool) {
+    pub(crate) fn allow_copies(&mut self, is_allowed: bool) {
         for id in self.cluster.nodes.keys() {
             if let Some(machine) = self.world.machines.get_mut(id) {
                 machine.volumes.fails_copies = !is_allowed;

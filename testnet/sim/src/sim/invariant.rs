@@ -140,7 +140,7 @@ impl World {
             "at {} node {name} ({node:?}): {text}; its last events:{last}",
             self.now
         );
-        if self.violations.len() < 16 {
+        if self.is_checked && self.violations.len() < 16 {
             self.violations.push(text);
         }
     }

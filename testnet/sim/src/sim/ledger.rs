@@ -8,6 +8,7 @@ use starling_gossip::MemberState;
 use starling_wire::{JobId, JobSpec, NodeId, Outcome, TaskId, Time};
 
 use super::agenda::Attempt;
+use super::execute::Runs;
 use super::machine::Machine;
 use super::outages::{Outages, Services};
 use super::queue::Action;
@@ -63,6 +64,8 @@ pub(crate) struct Fates {
     first: Vec<u32>,
     jobs: Vec<JobFate>,
     by_id: HashMap<JobId, u32>,
+    /// The jobs that existed before the case began.
+    adopted: HashMap<JobId, u32>,
     requests: BTreeMap<RequestId, Attempt>,
     next_request: RequestId,
     /// The number of running instances of each task, and the time at which it last changed.
@@ -158,6 +161,11 @@ impl Fates {
         self.jobs
             .get(job as usize)
             .is_some_and(|job| job.id.is_some())
+    }
+
+    /// The index in the case of a task's job.
+    fn job_of(&self, task: TaskId, runs: &Runs) -> Option<u32> {
+        runs.job.or_else(|| self.adopted.get(&task.job).copied())
     }
 
     fn tasks_of(&self, job: u32) -> u32 {
@@ -263,7 +271,6 @@ impl World {
 
     /// Schedules the commands for a case's projects and drains.
     pub(super) fn plan_sharing(&mut self, case: &Case) {
-        let mut commands = Vec::new();
         let first = case
             .machines
             .iter()
@@ -275,29 +282,52 @@ impl World {
                 weight: project.weight,
                 quota: project.quota.clone(),
             };
-            commands.push((Time::ZERO, first, command));
-        }
-        for drain in &case.sim.sharing.drains {
-            let command = Command::Drain {
-                on: true,
-                deadline: Some(drain.deadline),
-            };
-            commands.push((
-                self.fates.origin + drain.at,
-                drain.machine as usize,
-                command,
-            ));
-        }
-        for (at, machine, command) in commands {
             let request = self.fates.ignored_request();
             let input = Box::new(Input::Command { request, command });
-            self.push(at, self.order[machine], Action::Input(input));
+            self.push(Time::ZERO, self.order[first], Action::Input(input));
         }
+        for drain in &case.sim.sharing.drains {
+            let end = drain.length.map(|length| (drain.at + length, false));
+            for (at, on) in [(drain.at, true)].into_iter().chain(end) {
+                let deadline = Some(drain.deadline).filter(|it| on && *it != Duration::MAX);
+                let command = Command::Drain { on, deadline };
+                let request = self.fates.ignored_request();
+                let input = Box::new(Input::Command { request, command });
+                let machine = self.order[drain.machine as usize];
+                self.push(self.fates.origin + at, machine, Action::Planned(input));
+            }
+        }
+    }
+
+    /// Counts these jobs, whose tasks may be running, as the jobs of the case. A job is fully available with the
+    /// tasks that it has now.
+    pub(super) fn adopt(&mut self, jobs: &[JobId]) {
+        let fates = &mut self.fates;
+        fates.adopted = jobs.iter().copied().zip(0..).collect();
+        let mut running: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+        for (task, runs) in self.machines.iter().flat_map(|machine| &machine.tasks) {
+            if let Some(job) = fates.job_of(*task, runs).filter(|_| runs.ended.is_none()) {
+                running.entry(job).or_default().push(task.index);
+            }
+        }
+        for (job, indices) in running {
+            let replicas = u32::try_from(indices.len()).unwrap_or(u32::MAX);
+            fates.services.add(job, replicas);
+            for index in indices {
+                fates.copy((job, index), true, self.now);
+                if let Some(fate) = fates.task(job, index) {
+                    fate.started = Some(Duration::ZERO);
+                }
+            }
+        }
+        (0..)
+            .zip(jobs)
+            .for_each(|(job, _)| fates.count_submission(job));
     }
 
     pub(super) fn fate_started(&mut self, at: u32, task: TaskId, begins: Time) {
         let runs = self.machines.at(at).tasks.get(&task);
-        let Some(job) = runs.and_then(|runs| runs.job) else {
+        let Some(job) = runs.and_then(|runs| self.fates.job_of(task, runs)) else {
             return;
         };
         let started = begins.since(self.fates.origin);
@@ -314,7 +344,7 @@ impl World {
         let Some(runs) = self.machines.at(at).tasks.get(&task) else {
             return;
         };
-        let (Some(job), began) = (runs.job, runs.began) else {
+        let (Some(job), began) = (self.fates.job_of(task, runs), runs.began) else {
             return;
         };
         self.fates.copy((job, task.index), false, self.now);
@@ -345,7 +375,7 @@ impl World {
             .tasks
             .iter()
             .filter(|(_, runs)| runs.ended.is_none())
-            .filter_map(|(task, runs)| Some((runs.job?, task.index)))
+            .filter_map(|(task, runs)| Some((self.fates.job_of(*task, runs)?, task.index)))
             .collect();
         self.fates.outages.went_down(at, self.now);
         for key in running {

@@ -41,6 +41,8 @@ pub struct Network {
     /// Upload bandwidth of each machine, in bytes per second.
     pub bandwidth: Option<u64>,
     partitions: Vec<Partition>,
+    /// Number of partitions, from the first, that never heal.
+    permanent: usize,
     /// By machine, ordered by peer.
     links: Vec<Vec<Link>>,
     zones: Vec<u16>,
@@ -63,6 +65,7 @@ impl Network {
             reordering: 0.0,
             bandwidth: None,
             partitions: Vec::new(),
+            permanent: 0,
             links: vec![Vec::new(); machines],
             zones: vec![0; machines],
             nat: vec![false; machines],
@@ -112,7 +115,12 @@ impl Network {
 
     /// Heals all partitions.
     pub fn heal(&mut self) {
-        self.partitions.clear();
+        self.partitions.truncate(self.permanent);
+    }
+
+    /// Exempts the present partitions from healing.
+    pub(super) const fn keep_partitions(&mut self) {
+        self.permanent = self.partitions.len();
     }
 
     /// Sets the extra latency of the frames that a machine sends.

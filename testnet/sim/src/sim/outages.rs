@@ -126,6 +126,15 @@ impl Services {
         totals.map(|(at, up)| (at.since(origin), *up)).collect()
     }
 
+    /// The longest outage of a replica, for each service that had one.
+    pub(super) fn gaps(&self, now: Time) -> BTreeMap<u32, Duration> {
+        let gaps = self
+            .by_job
+            .iter()
+            .map(|(job, it)| (*job, it.longest_gap(now)));
+        gaps.filter(|(_, gap)| !gap.is_zero()).collect()
+    }
+
     /// Combined availability. `fewest` and `gap` are those of the worst service. `None` if no service ever had all its
     /// replicas.
     pub fn availability(&mut self, now: Time) -> Option<Availability> {
@@ -142,8 +151,7 @@ impl Services {
             total += now.since(began);
             let share = f64::from(service.fewest) / f64::from(service.replicas.max(1));
             worst.fewest = worst.fewest.min(share);
-            let open = service.down_since.values().map(|since| now.since(*since));
-            worst.gap = open.fold(worst.gap.max(service.gap), Duration::max);
+            worst.gap = worst.gap.max(service.longest_gap(now));
         }
         (!total.is_zero()).then(|| Availability {
             full: full.as_secs_f64() / total.as_secs_f64(),
@@ -153,8 +161,13 @@ impl Services {
 }
 
 impl Service {
+    fn longest_gap(&self, now: Time) -> Duration {
+        let open = self.down_since.values().map(|since| now.since(*since));
+        open.fold(self.gap, Duration::max)
+    }
+
     fn count(&mut self, now: Time) {
-        if self.began.is_some() && self.up == self.replicas {
+        if self.began.is_some() && self.up >= self.replicas {
             self.full += now.since(self.since);
         }
         self.since = now;

@@ -40,6 +40,8 @@ pub(super) enum Action {
     DialArrives(u32),
     /// The other end has closed a link, or has no such link. Like the transport, it is not reported if a new link is up.
     Reset(u32),
+    /// An input for the daemon that runs at that time, which may not have booted yet.
+    Planned(Box<Input>),
     /// A client submits a job to the machine.
     Submit(Attempt),
     /// The client checks whether the job was acknowledged.
@@ -66,7 +68,7 @@ impl Action {
                     starling_wire::decode_frame(bytes)
                 )
             }
-            Self::Input(input) => format!("{input:?}"),
+            Self::Input(input) | Self::Planned(input) => format!("{input:?}"),
             Self::Step(step) => format!("{step:?}"),
             Self::Tick => "tick".to_owned(),
             Self::Sample | Self::Reading(_) => "sensors read".to_owned(),

@@ -1,13 +1,14 @@
 //! Runs a case on the production engine.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use starling_engine::Config;
+use starling_engine::{Config, Ranking};
 use starling_gossip::GossipConfig;
 use starling_placement::Policy;
-use starling_wire::Time;
+use starling_wire::{JobId, NodeId, Time};
 
 use super::agenda::{Attempt, Todo};
 use super::ledger::Fates;
@@ -16,7 +17,7 @@ use super::oracle::oracle;
 use super::tally::Tally;
 use super::trace::Sink;
 use super::world::{Options, World};
-use crate::case::Case;
+use crate::case::{Case, Job};
 use crate::outcome::{Messages, Outcome, Replicas};
 
 /// Default number of samples per run.
@@ -49,16 +50,72 @@ pub fn run_with_replicas(
     case: &Case,
     name: &str,
     policy: Policy,
-    mut watch: Watch<'_>,
+    watch: Watch<'_>,
 ) -> (Outcome, Replicas) {
-    let mut world = world(case, policy, watch.helpers);
+    let finished = run_ranked(case, name, (policy, None), watch);
+    (finished.outcome, finished.replicas)
+}
+
+/// An outcome, with the details that only the production engine has.
+#[doc(hidden)]
+pub struct Finished {
+    pub outcome: Outcome,
+    pub replicas: Replicas,
+    /// The longest outage of a replica, by the index of each service that had one.
+    pub gaps: BTreeMap<u32, Duration>,
+}
+
+/// Like [`run`], optionally with a custom rule for ranking nodes.
+#[doc(hidden)]
+pub fn run_ranked(
+    case: &Case,
+    name: &str,
+    (policy, ranking): (Policy, Option<Ranking>),
+    watch: Watch<'_>,
+) -> Finished {
+    let options = Options {
+        machines: case.machines.clone(),
+        truth: Arc::clone(&case.truth),
+        config: config(case, policy),
+        acquaintances: case.sim.acquaintances,
+        helpers: watch.helpers,
+    };
+    let mut world = World::new(case.seed, options);
+    world.set_ranking(ranking);
+    world.network.shape(&case.network);
+    plan_case(&mut world, case, Time::ZERO + case.sim.form, &case.jobs);
+    drive(world, case, name, watch)
+}
+
+/// Plays the faults of a case on a world that [began in a real cluster's state](World::from_state). `nodes` and `jobs`
+/// are the case's machines and jobs in that world. The world's own checks presume that it has seen every task start, so
+/// they are off.
+#[doc(hidden)]
+pub fn resume(
+    mut world: World,
+    (nodes, jobs): (&[NodeId], &[JobId]),
+    case: &Case,
+    name: &str,
+    watch: Watch<'_>,
+) -> Finished {
+    world.order = Vec::from_iter(nodes.iter().filter_map(|it| world.machines.find(it)));
+    (world.is_checked, world.violations) = (false, Vec::new());
+    world.network.keep_partitions();
+    let origin = world.now;
+    plan_case(&mut world, case, origin, &[]);
+    world.adopt(jobs);
+    let helpers = 0;
+    drive(world, case, name, Watch { helpers, ..watch })
+}
+
+fn drive(mut world: World, case: &Case, name: &str, mut watch: Watch<'_>) -> Finished {
     world.trace_to(watch.trace.take());
     world.ahead = Lookahead::new(
         watch.helpers,
         case.network.latency.least(),
         case.machines.len(),
     );
-    let origin = Time::ZERO + case.sim.form;
+    let origin = world.fates.origin;
     let end = origin + case.end;
     let last = case.jobs.last().map_or(Duration::ZERO, |job| job.at);
     let last = case.faults.last().map_or(last, |fault| last.max(fault.at));
@@ -106,6 +163,7 @@ pub fn run_with_replicas(
         world.note_moment();
     }
     let ended = world.now;
+    let gaps = world.fates.services.gaps(ended);
     // The last fault or boot may be recent, so give the views time to converge.
     let mut converged = world.has_converged();
     while world.violations.is_empty() && !converged && world.now < ended + CONVERGENCE_TIMEOUT {
@@ -133,13 +191,18 @@ pub fn run_with_replicas(
         course: std::mem::take(&mut world.fates.course),
         violations: world.violations,
     };
-    (outcome, world.fates.services.replicas(origin))
+    Finished {
+        outcome,
+        replicas: world.fates.services.replicas(origin),
+        gaps,
+    }
 }
 
-/// The world of a case, with its workload and its faults on the agenda.
-fn world(case: &Case, policy: Policy, helpers: usize) -> World {
+/// The settings of each engine in a case.
+#[doc(hidden)]
+pub fn config(case: &Case, policy: Policy) -> Config {
     let usual = Config::default();
-    let config = Config {
+    Config {
         gossip: GossipConfig {
             // Scale the refresh interval of idle records with the gossip period.
             idle_refresh: usual.gossip.idle_refresh.max(case.gossip_period * 3),
@@ -159,21 +222,15 @@ fn world(case: &Case, policy: Policy, helpers: usize) -> World {
         policy,
         classes: oracle(case),
         ..Config::default()
-    };
-    let options = Options {
-        machines: case.machines.clone(),
-        truth: Arc::clone(&case.truth),
-        config,
-        acquaintances: case.sim.acquaintances,
-        helpers,
-    };
-    let mut world = World::new(case.seed, options);
+    }
+}
+
+/// Schedules the `submitted` jobs and the faults of a case, whose times count from `origin`.
+fn plan_case(world: &mut World, case: &Case, origin: Time, submitted: &[Job]) {
     world.keeps_history = false;
-    world.network.shape(&case.network);
     world.jobs = Arc::new(case.jobs.clone());
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     world.spawn = (micros(case.sim.spawn.0), micros(case.sim.spawn.1));
-    let origin = Time::ZERO + case.sim.form;
     let named = case.machines.iter().zip(&world.order);
     let mut names: Vec<_> = named
         .map(|(machine, at)| (*at, machine.name.clone()))
@@ -186,7 +243,7 @@ fn world(case: &Case, policy: Policy, helpers: usize) -> World {
     world.trace.set_labels(origin, names);
     world.fates = Fates::of(case, origin, &world.order);
     world.plan_sharing(case);
-    for (job, spec) in (0..).zip(&case.jobs) {
+    for (job, spec) in (0..).zip(submitted) {
         let attempt = Attempt {
             job,
             machine: spec.home,
@@ -201,7 +258,6 @@ fn world(case: &Case, policy: Policy, helpers: usize) -> World {
     let every = every.max(Duration::from_millis(1));
     world.agenda.every = Some(every);
     world.plan(origin + every, Todo::Moment);
-    world
 }
 
 /// Message counts from the network, plus the counters of the running engines.

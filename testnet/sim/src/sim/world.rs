@@ -8,8 +8,8 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha12Rng;
 use starling_engine::{
-    CommandError, Config, Effects, Engine, Event, HostSample, Input, Reply, RequestId, Saved,
-    invariant,
+    CommandError, Config, Effects, Engine, Event, HostSample, Input, Ranking, Reply, RequestId,
+    Saved, invariant,
 };
 use starling_gossip::Seed;
 use starling_placement::Resources;
@@ -134,6 +134,9 @@ pub struct World {
     pub(super) now: Time,
     pub(super) rng: ChaCha12Rng,
     pub(super) config: Config,
+    ranking: Option<Ranking>,
+    /// Whether violations are recorded.
+    pub(super) is_checked: bool,
     acquaintances: usize,
     pub(super) queue: Queue,
     pub(super) ahead: Option<Lookahead>,
@@ -205,6 +208,8 @@ impl World {
             now: Time::ZERO,
             rng,
             config: options.config,
+            ranking: None,
+            is_checked: true,
             acquaintances: options.acquaintances,
             queue: Queue::default(),
             ahead: None,
@@ -248,6 +253,17 @@ impl World {
         self.digest.finish()
     }
 
+    /// Makes all engines, also those that boot later, rank nodes by this rule.
+    #[doc(hidden)]
+    pub fn set_ranking(&mut self, ranking: Option<Ranking>) {
+        self.ranking = ranking;
+        for at in &self.order {
+            if let Some(engine) = &mut self.machines.at_mut(*at).engine {
+                engine.set_ranking(ranking);
+            }
+        }
+    }
+
     /// Starts a machine's daemon from the state on its disk.
     pub fn boot(&mut self, node: NodeId) {
         if let Some(at) = self.machines.find(&node) {
@@ -289,7 +305,8 @@ impl World {
         let signer = Box::new(self.signers[worker_of(at, self.signers.len() - 1)].of(machine.node));
         let local = machine.clock.at(self.now);
         let engine = Engine::new(config, signer, &saved, rng, local, &mut fx);
-        let engine = engine.expect("a simulated disk is never damaged");
+        let mut engine = engine.expect("a simulated disk is never damaged");
+        engine.set_ranking(self.ranking);
         machine.engine = Some(Box::new(engine));
         machine.life += 1;
         machine.paused = Time::ZERO;
@@ -418,6 +435,9 @@ impl World {
             next.what = what;
         }
         let machine = self.machines.at_mut(at);
+        if let Action::Planned(input) = next.what {
+            (next.what, next.life) = (Action::Input(input), machine.life);
+        }
         let daemon_gone = machine.life != next.life || !machine.is_up();
         match next.what {
             Action::Agenda => self.do_agenda(),
@@ -435,7 +455,7 @@ impl World {
                 }
             }
             _ if daemon_gone => {}
-            Action::Lent { .. } => {}
+            Action::Lent { .. } | Action::Planned(_) => {}
             what if machine.paused > self.now => {
                 let until = machine.paused;
                 if matches!(what, Action::Tick) && machine.wake == Some(next.at) {

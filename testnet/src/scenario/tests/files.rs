@@ -65,7 +65,13 @@ fn parts_of_traces_have_all_their_rows() {
                 "[workload]\nduration = \"1s\"\nrate = 1\njobs = 1\n\
                  arrivals = {{ trace = \"{file}\", filter = {{ {column} = \"{part}\" }} }}\n"
             );
-            let found = scenario(&data, ONE, &rest).workload.traced_gaps().unwrap();
+            let scenario = scenario(&data, ONE, &rest);
+            let found = scenario
+                .synthetic("test")
+                .unwrap()
+                .workload
+                .traced_gaps()
+                .unwrap();
             assert_eq!(found, number(&fact["n"]) - 1, "{file} {part}");
         }
     }

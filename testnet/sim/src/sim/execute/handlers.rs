@@ -180,9 +180,7 @@ impl World {
         if let Some(after) = ready_after(spec) {
             self.gets_ready(begins + after, at, task, epoch);
         }
-        if of_case {
-            self.fate_started(at, task, begins);
-        }
+        self.fate_started(at, task, begins);
         if let Some(index) = load {
             let delay = spec
                 .ready
@@ -385,9 +383,7 @@ impl World {
                 outcome: outcome.clone(),
             });
         }
-        if of_case {
-            self.fate_ended(at, task, &outcome);
-        }
+        self.fate_ended(at, task, &outcome);
         let ended = Input::Task(TaskEvent::Ended {
             task,
             epoch,
