@@ -22,8 +22,8 @@ pub fn client_address(address: IpAddr) -> IpAddr {
 pub enum Proof {
     /// The public key of a client certificate, whose private key the TLS handshake has proved.
     Key([u8; 32]),
-    /// The secret of a bearer token.
-    Token([u8; 32]),
+    /// The SHA-256 hash of a bearer token's secret.
+    TokenHash([u8; 32]),
 }
 
 /// The result of an asynchronous method.

@@ -41,6 +41,8 @@ mod resident;
 mod run;
 mod secrets;
 mod service;
+#[doc(hidden)]
+pub mod sessions;
 mod sharing;
 mod sse;
 mod status;
@@ -53,6 +55,8 @@ mod traefik;
 mod update;
 #[doc(hidden)]
 pub mod update_keys;
+#[doc(hidden)]
+pub mod usage;
 mod users;
 mod volume;
 mod volume_archive;

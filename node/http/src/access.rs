@@ -47,9 +47,13 @@ pub(crate) async fn authorize(
         };
         return Err(forbidden(text).with_remedy("pass the line to `starling context add`"));
     }
+    if caller.identity().is_link() && access != Access::SignIn {
+        return Err(forbidden("the token of a link can only sign in")
+            .with_remedy("open the link in a browser"));
+    }
     let role = caller.user().access.role;
     match access {
-        Access::Viewer => {}
+        Access::Viewer | Access::SignIn | Access::Session => {}
         Access::Socket => caller.require_socket()?,
         Access::AdminSocket => caller
             .require_socket()

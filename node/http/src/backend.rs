@@ -13,6 +13,8 @@ pub mod problems;
 #[doc(hidden)]
 pub mod projects;
 mod refs;
+#[doc(hidden)]
+pub mod usage;
 
 use std::future::Future;
 use std::time::Duration;
@@ -569,6 +571,12 @@ pub trait Backend: Send + Sync + 'static {
     /// `None` if the backend has only the problems that its lists show.
     #[doc(hidden)]
     fn problems(&self) -> Option<&dyn problems::Problems> {
+        None
+    }
+
+    /// `None` if the backend keeps no usage history.
+    #[doc(hidden)]
+    fn usage_history(&self) -> Option<&dyn usage::Usage> {
         None
     }
 

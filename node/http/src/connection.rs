@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::clients::Slot;
+use crate::sessions::Session;
 use crate::tls::{Certificates, HANDSHAKE_RECORD};
 
 /// Maximum time from a TCP connection to the headers of its first request, including the TLS handshake.
@@ -55,8 +56,8 @@ pub(crate) enum Transport {
 /// The client of a connection. Each request has it as an extension.
 pub(crate) struct Peer {
     pub(crate) transport: Transport,
-    /// The credential of the current request, if the membership log lists it.
-    proof: Mutex<Option<Proof>>,
+    /// The credential of the current request, if the membership log lists it, and its session.
+    credential: Mutex<(Option<Proof>, Option<Arc<Session>>)>,
     /// `None` for the Unix socket.
     slot: Option<Slot>,
 }
@@ -76,21 +77,32 @@ impl Peer {
         }
     }
 
-    /// Notes that the client is authenticated, and makes the connection end when this credential does.
-    pub(crate) fn depend_on(&self, proof: Option<Proof>) {
+    /// Notes that the client is authenticated, and makes the connection end when this credential or session does.
+    pub(crate) fn depend_on(&self, proof: Option<Proof>, session: Option<Arc<Session>>) {
         self.slot.iter().for_each(Slot::keep);
-        *self.proof.lock().unwrap_or_else(PoisonError::into_inner) = proof;
+        *self
+            .credential
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = (proof, session);
     }
 
     /// Returns when the credential of the current request has been revoked or has expired.
     async fn revoked(&self, authority: Option<&dyn Authority>) {
-        let Some(authority) = authority.filter(|_| self.via() != Via::Unix) else {
+        if self.via() == Via::Unix {
             return std::future::pending().await;
-        };
+        }
         loop {
             tokio::time::sleep(REVOCATION_INTERVAL).await;
-            let proof = *self.proof.lock().unwrap_or_else(PoisonError::into_inner);
-            if proof.is_some_and(|proof| authority.authenticate(&proof).is_none()) {
+            let (proof, session) = self
+                .credential
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone();
+            let is_revoked =
+                |(authority, proof): (&dyn Authority, _)| authority.authenticate(&proof).is_none();
+            if authority.zip(proof).is_some_and(is_revoked)
+                || session.is_some_and(|it| !it.is_open())
+            {
                 return;
             }
         }
@@ -165,10 +177,10 @@ impl Server {
         transport: Transport,
         limits: Option<(Slot, Instant)>,
     ) -> io::Result<()> {
-        let ((slot, deadline), proof) = (limits.unzip(), Mutex::default());
+        let ((slot, deadline), credential) = (limits.unzip(), Mutex::default());
         let peer = Arc::new(Peer {
             transport,
-            proof,
+            credential,
             slot,
         });
         let requested = Notify::new();

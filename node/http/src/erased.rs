@@ -22,6 +22,7 @@ use crate::backend::backups::Backups;
 use crate::backend::certificates::Certificates;
 use crate::backend::problems::Problems;
 use crate::backend::projects::Projects;
+use crate::backend::usage::Usage;
 use crate::backend::{Backend, JobRef, LogsOf, OfferAnswer, StopTarget, TaskRef, VolumeChange};
 
 type Reply<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
@@ -35,6 +36,7 @@ macro_rules! erased_backend {
             fn store(&self) -> &Store;
             fn declarations(&self) -> Option<&dyn Projects>;
             fn problems(&self) -> Option<&dyn Problems>;
+            fn usage_history(&self) -> Option<&dyn Usage>;
             fn fleet(&self) -> Option<&dyn crate::backend::fleet::Fleet>;
             fn cluster_backups(&self) -> Option<&dyn Backups>;
             fn dns_certificates(&self) -> Option<&dyn Certificates>;
@@ -60,6 +62,10 @@ macro_rules! erased_backend {
 
             fn dns_certificates(&self) -> Option<&dyn Certificates> {
                 Backend::dns_certificates(self)
+            }
+
+            fn usage_history(&self) -> Option<&dyn Usage> {
+                Backend::usage_history(self)
             }
 
             fn problems(&self) -> Option<&dyn Problems> {

@@ -23,15 +23,24 @@ pub(crate) use crate::connection::Via;
 use crate::connection::{Peer, Transport};
 use crate::extract::Segment;
 use crate::reply::{Refusal, RefusalCode};
+use crate::sessions::{self, Issuer};
 use crate::state::App;
 use crate::{page, router};
 
 /// Maximum time until a response or stream starts.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The name of a client that has the node's own token.
+const NODE_TOKEN_USER: &str = "token:api";
 
 /// The node's own bearer token. Until it is set, all requests that need it are rejected.
 #[derive(Clone, Default)]
 pub(crate) struct Secret(pub(crate) Arc<OnceLock<Arc<str>>>);
+
+impl Secret {
+    pub(crate) fn issuer(&self) -> Option<Issuer> {
+        Some(Issuer::Node(sessions::hash(self.0.get()?.as_bytes())))
+    }
+}
 
 /// Middleware that checks access, applies the request timeout and records changes.
 pub(crate) async fn check(State(app): State<App>, request: Request, next: Next) -> Response {
@@ -81,9 +90,10 @@ async fn serve(
         return Ok(next.run(request).await);
     }
     let identity = authenticate(app, &peer.transport, request.headers())?;
-    // A one-time line ends while its own request is in progress.
-    let is_lasting = identity.user.kind != CredentialKind::Invite;
-    peer.depend_on(identity.proof.filter(|_| is_lasting));
+    // A one-time line or a link ends while its own request is in progress.
+    let is_lasting = identity.user.kind != CredentialKind::Invite && !identity.is_link();
+    let session = identity.session.clone().filter(|_| is_lasting);
+    peer.depend_on(identity.proof.filter(|_| is_lasting), session);
     entry.from = identity.from;
     let is_on_admin_node = app.authority.as_ref().is_none_or(|it| it.is_admin_node());
     let caller = entry.caller.insert(Caller::new(identity, is_on_admin_node));
@@ -205,23 +215,65 @@ fn authenticate(
             ..
         } => (Proof::Key(key), Some(from)),
         Transport::Tcp { from, is_tls, .. } => {
-            match bearer(headers, &app.secret, is_tls || from.is_loopback())? {
+            let is_private = is_tls || from.is_loopback();
+            if let Some(token) = bearer_token(headers).filter(|it| it.starts_with(sessions::PREFIX))
+            {
+                return resume(app, token, from, is_private);
+            }
+            match bearer(headers, &app.secret, is_private)? {
                 Some(proof) => (proof, Some(from)),
-                None => return Ok(Identity::of_node("token:api", Some(from))),
+                None => return Ok(Identity::of_node(NODE_TOKEN_USER, Some(from))),
             }
         }
     };
-    let user = app
-        .authority
-        .as_ref()
-        .and_then(|it| it.authenticate(&proof));
-    let user = user.ok_or_else(|| {
+    identify(app, proof.into(), from).ok_or_else(|| {
         let text = "the credential is unknown, was revoked or has expired, or it is a one-time line that was used";
         ApiError::new(codes::UNAUTHORIZED, text)
             .with_remedy("ask an admin for a new one from `starling user add`")
-    })?;
-    let proof = Some(proof);
-    Ok(Identity { user, proof, from })
+    })
+}
+
+/// The user of a credential, while that is valid.
+pub(crate) fn identify(app: &App, issuer: Issuer, from: Option<IpAddr>) -> Option<Identity> {
+    let proof = match issuer {
+        Issuer::Node(_) => {
+            let is_current = app.secret.issuer() == Some(issuer);
+            return is_current.then(|| Identity::of_node(NODE_TOKEN_USER, from));
+        }
+        Issuer::Key(key) => Proof::Key(key),
+        Issuer::Token(hash) => Proof::TokenHash(hash),
+    };
+    let user = app.authority.as_ref()?.authenticate(&proof)?;
+    Some(Identity {
+        user,
+        proof: Some(proof),
+        from,
+        session: None,
+    })
+}
+
+/// Authenticates the token of a session or link. It is accepted wherever its credential is.
+fn resume(app: &App, token: &str, from: IpAddr, is_private: bool) -> Result<Identity, ApiError> {
+    let identity = app.sessions.find(token).and_then(|session| {
+        let identity = identify(app, session.issuer, Some(from))?;
+        Some(Identity {
+            session: Some(session),
+            ..identity
+        })
+    });
+    let identity = identity.filter(|it| is_private || it.proof.is_none());
+    identity.ok_or_else(|| {
+        ApiError::new(
+            codes::UNAUTHORIZED,
+            "the session has ended, or the link was used or has expired",
+        )
+        .with_remedy("sign in again, or run `starling open`")
+    })
+}
+
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = text(headers, header::AUTHORIZATION)?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
 /// Reads the bearer token. `None` is the node's own token.
@@ -230,10 +282,7 @@ fn bearer(
     secret: &Secret,
     is_private: bool,
 ) -> Result<Option<Proof>, ApiError> {
-    let given = text(headers, header::AUTHORIZATION)
-        .and_then(|value| value.split_once(' '))
-        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
-        .map(|(_, token)| token.trim());
+    let given = bearer_token(headers);
     if let (Some(given), Some(token)) = (given, secret.0.get())
         && same(given.as_bytes(), token.as_bytes())
     {
@@ -241,7 +290,7 @@ fn bearer(
     }
     let credential = given.and_then(|given| given.parse::<Credential>().ok());
     match credential.filter(|it| it.kind() == CredentialKind::Token) {
-        Some(token) if is_private => Ok(Some(Proof::Token(*token.secret()))),
+        Some(token) if is_private => Ok(Some(Proof::TokenHash(sessions::hash(token.secret())))),
         Some(_) => Err(ApiError::new(
             codes::UNAUTHORIZED,
             "a user's token is not accepted over plain HTTP",

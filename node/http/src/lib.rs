@@ -27,6 +27,7 @@ mod reader;
 mod reply;
 mod router;
 mod routes;
+mod sessions;
 mod sse;
 mod state;
 mod tls;

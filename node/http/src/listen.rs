@@ -28,6 +28,7 @@ use crate::guard::Secret;
 use crate::memory::Memory;
 use crate::reader::Reader;
 use crate::router::router;
+use crate::sessions::Sessions;
 use crate::state::{App, WebUiListener};
 use crate::tls::Certificates;
 use crate::token;
@@ -173,7 +174,17 @@ impl Listeners {
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let secret = Secret::default();
+            let (secret, sessions) = (Secret::default(), Arc::new(Sessions::load(&self.data_dir)));
+            // Browsers that are signed in return to the listener that `starling open` has started.
+            let resumed = sessions.listener().filter(|_| self.tcp.is_none());
+            sessions.set_listener(resumed);
+            if let Some(addr) = resumed {
+                let opened = open_tcp(addr, &self.data_dir).await;
+                let opened = opened.inspect_err(
+                    |error| tracing::warn!(%error, "cannot serve the web UI; run `starling open`"),
+                );
+                self.tcp = opened.ok();
+            }
             if let Some(tcp) = &self.tcp {
                 secret.0.get_or_init(|| Arc::clone(&tcp.token));
             }
@@ -186,6 +197,7 @@ impl Listeners {
                 reader: Reader::new(self.program.take()),
                 stop: stop.clone(),
                 secret: secret.clone(),
+                sessions: Arc::clone(&sessions),
                 authority: authority.clone(),
                 host_names: self.host_names.as_slice().into(),
             };
@@ -218,7 +230,7 @@ impl Listeners {
                     accepted = accept_tcp(self.tcp.as_ref(), &clients) => accepted,
                     Some(answer) = asked.recv() => {
                         // The client may have disconnected.
-                        let _ = answer.send(self.page(&secret).await);
+                        let _ = answer.send(self.page(&secret, &sessions).await);
                         continue;
                     }
                 };
@@ -250,7 +262,7 @@ impl Listeners {
     }
 
     /// Returns the address of the web UI, opening a TCP listener if there is none.
-    async fn page(&mut self, secret: &Secret) -> Result<PageView, HttpError> {
+    async fn page(&mut self, secret: &Secret, sessions: &Sessions) -> Result<PageView, HttpError> {
         if let Some(tcp) = &self.tcp {
             return Ok(tcp.page());
         }
@@ -263,6 +275,7 @@ impl Listeners {
         };
         tracing::info!(addr = %tcp.addr, "serving the web UI; the token is in api.token");
         secret.0.get_or_init(|| Arc::clone(&tcp.token));
+        sessions.set_listener(Some(tcp.addr));
         Ok(self.tcp.insert(tcp).page())
     }
 }

@@ -30,7 +30,7 @@ macro_rules! script {
     };
 }
 
-const PARTS: [Part; 26] = [
+const PARTS: [Part; 36] = [
     (
         "/",
         "text/html; charset=utf-8",
@@ -49,6 +49,9 @@ const PARTS: [Part; 26] = [
     script!("actions.js"),
     script!("addresses.js"),
     script!("api.js"),
+    script!("backups.js"),
+    script!("chart.js"),
+    script!("code.js"),
     script!("deploy.js"),
     script!("dom.js"),
     script!("format.js"),
@@ -60,13 +63,20 @@ const PARTS: [Part; 26] = [
     script!("node.js"),
     script!("overview.js"),
     script!("performance.js"),
+    script!("project.js"),
     script!("route.js"),
     script!("screen.js"),
+    script!("search.js"),
+    script!("secrets.js"),
     script!("sharing.js"),
     script!("store.js"),
+    script!("stored.js"),
+    script!("syntax.js"),
     script!("task.js"),
     script!("terminal.js"),
     script!("timeline.js"),
+    script!("usage.js"),
+    script!("users.js"),
     script!("whatif.js"),
     script!("widgets.js"),
 ];

@@ -58,8 +58,10 @@ struct Bearer;
 impl Modify for Bearer {
     fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
         let mut scheme = Http::new(HttpAuthScheme::Bearer);
-        scheme.description =
-            Some("Over TCP only: a user's token, or the daemon's `api.token`".to_owned());
+        scheme.description = Some(
+            "Over TCP only: a user's token, a session's token, or the daemon's `api.token`"
+                .to_owned(),
+        );
         let components = document.components.get_or_insert_default();
         components.add_security_scheme("bearer", SecurityScheme::Http(scheme));
     }
@@ -95,6 +97,8 @@ fn collected(describes: bool) -> OpenApiRouter<App> {
         .merge(lifecycle::routes())
         .merge(batch::routes())
         .merge(crate::routes::users::routes())
+        .merge(crate::routes::sessions::routes())
+        .merge(crate::routes::usage::routes())
         .merge(crate::routes::backups::routes())
         .merge(crate::routes::certificates::routes())
         .merge(crate::routes::secrets::routes())

@@ -13,6 +13,7 @@ use crate::error::HttpError;
 use crate::guard::Secret;
 use crate::memory::Memory;
 use crate::reader::Reader;
+use crate::sessions::Sessions;
 
 #[derive(Clone)]
 pub(crate) struct App {
@@ -24,6 +25,7 @@ pub(crate) struct App {
     /// Ends streams when the daemon stops.
     pub(crate) stop: CancellationToken,
     pub(crate) secret: Secret,
+    pub(crate) sessions: Arc<Sessions>,
     /// Without it, the server has no users and no audit log.
     pub(crate) authority: Option<Arc<dyn Authority>>,
     /// The names and addresses that `Host` may have, besides the connection's own.

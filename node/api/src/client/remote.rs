@@ -15,7 +15,8 @@ use super::Client;
 use super::transport::Link;
 use crate::connect::CONNECT_TIMEOUT;
 use crate::credential::encode_key;
-use crate::{AccessView, ClientError, Credential, CredentialKind, Target, tls};
+use crate::sessions::{SignIn, SignedIn};
+use crate::{AccessView, ClientError, Credential, CredentialKind, PageView, Target, tls};
 
 /// Time after which the next address is tried in parallel.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
@@ -94,6 +95,21 @@ impl Client {
     /// Whether the client uses TLS.
     pub const fn is_tls(&self) -> bool {
         self.remote.is_some()
+    }
+
+    /// Returns the HTTPS address and the token of a link that signs one browser in as this client's user, within five
+    /// minutes. The client must use TLS.
+    #[doc(hidden)]
+    pub async fn sign_in_link(&self) -> Result<PageView, ClientError> {
+        let request = SignIn {
+            link: true,
+            ..SignIn::default()
+        };
+        let SignedIn { token, .. } = self.post("/v1/sessions", Some(&request)).await?;
+        // Only the node that responded accepts the token.
+        let address = self.remote.as_ref().and_then(|it| lock(it).last.clone());
+        let address = address.ok_or_else(|| self.broken("a link needs a connection over TLS"))?;
+        Ok(PageView { address, token })
     }
 
     /// Returns a client that never connects to the node with this ID. Without TLS, it is the same client.

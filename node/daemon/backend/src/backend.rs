@@ -498,6 +498,10 @@ impl Backend for Cluster {
         Some(self)
     }
 
+    fn usage_history(&self) -> Option<&dyn starling_http::backend::usage::Usage> {
+        Some(self)
+    }
+
     fn problems(&self) -> Option<&dyn Problems> {
         Some(self)
     }

@@ -46,6 +46,7 @@ mod status;
 mod task_logs;
 mod tokens;
 mod updates;
+mod usage;
 mod volume_archives;
 mod volume_moves;
 mod volume_recovery;
@@ -71,6 +72,7 @@ pub use keys::Keys;
 pub use node_service::NodeService;
 pub use published_hosts::ReservedHosts;
 pub use serve::serve;
+pub use usage::UsageLog;
 
 /// This node's access to the whole cluster.
 #[derive(Clone)]

@@ -35,6 +35,7 @@ pub struct NodeService {
     pub labels: crate::Labels,
     pub pulled: crate::PulledImages,
     pub backups: crate::BackupService,
+    pub usage: crate::UsageLog,
     pub reserved_hosts: crate::ReservedHosts,
     /// The output of this node's tasks.
     pub logs: Logs,

@@ -280,6 +280,9 @@ async fn dispatch(
         PeerRequest::LatestImage(lookup) => {
             respond::<super::fleet::LatestImage>(reply, &local.latest_image(lookup).await).await;
         }
+        PeerRequest::UsageRecords(query) => {
+            respond::<super::usage::UsageRecords>(reply, &local.usage_records(query).await).await
+        }
         PeerRequest::Performance(job) => {
             respond::<super::performance::Performance>(reply, &local.performance(job).await).await
         }

@@ -14,6 +14,8 @@ pub struct Timeouts {
     pub fetch: Duration,
     /// Time for which a new version must work before it is installed.
     pub trial: Duration,
+    /// Interval between the samples of the usage history.
+    pub usage: Duration,
 }
 
 impl Default for Timeouts {
@@ -23,13 +25,14 @@ impl Default for Timeouts {
             disk_check: Duration::from_secs(15),
             fetch: Duration::from_secs(30),
             trial: Duration::from_secs(30),
+            usage: Duration::from_secs(30),
         }
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{VARIABLE}: invalid entry `{0}`; expected notify=, disk_check=, fetch= or trial= with a positive duration"
+    "{VARIABLE}: invalid entry `{0}`; expected notify=, disk_check=, fetch=, trial= or usage= with a positive duration"
 )]
 pub struct InvalidTimeout(String);
 
@@ -49,6 +52,7 @@ impl Timeouts {
                 "disk_check" => &mut timeouts.disk_check,
                 "fetch" => &mut timeouts.fetch,
                 "trial" => &mut timeouts.trial,
+                "usage" => &mut timeouts.usage,
                 _ => return Err(invalid()),
             } = value.filter(|it| !it.is_zero()).ok_or_else(invalid)?;
         }

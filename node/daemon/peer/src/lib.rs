@@ -190,6 +190,18 @@ pub enum PeerRequest {
     LatestImage(ImageLookup),
     /// Changes the node's labels.
     Label(starling_api::fleet::LabelChange),
+    /// The node's share of the usage history.
+    UsageRecords(UsageQuery),
+}
+
+/// Selects steps of a node's usage history. Times are in minutes since 1970.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct UsageQuery {
+    /// A job's qualified name, or else its ID. Empty for the node itself.
+    pub series: String,
+    pub from: u64,
+    pub until: u64,
+    pub step: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! The service directory: this node's view of the ready tasks of all services.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -204,6 +204,12 @@ impl Directory {
     pub async fn recent_requests(&self, job: JobId) -> Option<RecentRequests> {
         self.proxy().measure().await;
         self.proxy().ledger().recent(job, Instant::now())
+    }
+
+    /// The requests for each job that this node has forwarded since the last call.
+    pub async fn take_requests(&self) -> BTreeMap<JobId, starling_placement::sizing::Latencies> {
+        self.proxy().measure().await;
+        std::mem::take(&mut self.proxy().ledger().unrecorded)
     }
 
     /// The connections that this node forwards.

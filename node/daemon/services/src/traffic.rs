@@ -17,6 +17,8 @@ use crate::endpoint::Key;
 const RETENTION: Duration = Duration::from_mins(5);
 /// A job's recent requests cover between one and two of these periods.
 const RECENT_PERIOD: Duration = Duration::from_secs(30);
+/// Maximum number of jobs whose requests wait for the usage history, which may be disabled.
+const MAX_UNRECORDED: usize = 1024;
 
 /// Reports the traffic to tasks. The engine passes it to their hosts. Never returns.
 pub(crate) async fn report_traffic(directory: &Directory) {
@@ -109,6 +111,8 @@ pub struct Totals {
 pub(crate) struct Ledger {
     placements: BTreeMap<Key, Meter>,
     recent: BTreeMap<JobId, Recent>,
+    /// The requests since the last sample of the usage history.
+    pub(crate) unrecorded: BTreeMap<JobId, Latencies>,
     /// The last report of each proxy, for its open connections.
     last: BTreeMap<u64, Usage>,
     /// Without the open connections.
@@ -160,6 +164,10 @@ impl Ledger {
                 });
                 recent.advance(now);
                 recent.current.add(&it.latencies);
+                let job = it.key.0.job;
+                if self.unrecorded.len() < MAX_UNRECORDED || self.unrecorded.contains_key(&job) {
+                    self.unrecorded.entry(job).or_default().add(&it.latencies);
+                }
             }
         }
         add_counts(&mut self.totals.inbound, usage.inbound);

@@ -160,7 +160,9 @@ pub(super) async fn run(
         shipper.adopt(&engine);
         shipper
     });
+    let usage = starling_backend::UsageLog::new(data.path(), args.history > 0);
     let local = NodeService {
+        usage: usage.clone(),
         shipper: shipper.clone(),
         keys: Keys::default(),
         labels,
@@ -284,7 +286,7 @@ pub(super) async fn run(
     services.stop().await;
     let _ = tokio::time::timeout(
         Duration::from_secs(1),
-        futures::future::join(history.flush(), audit.flush()),
+        futures::future::join3(history.flush(), audit.flush(), usage.flush()),
     )
     .await;
     let code = outcome?;
@@ -406,6 +408,7 @@ impl Services {
                 timeouts.notify,
             )),
             tokio::spawn(local.secrets.clone().maintain()),
+            tokio::spawn(local.clone().record_usage(timeouts.usage)),
             tokio::spawn(local.volumes.clone().delete_incomplete()),
             tokio::spawn(keep(contents.clone())),
             tokio::spawn(keep_declared(contents.clone())),

@@ -112,7 +112,13 @@ impl Browser {
             assert_eq!(response.pop(), Some(0), "the browser has exited");
             let mut response: Value = serde_json::from_slice(&response).unwrap();
             if response["id"] == self.calls {
-                assert!(response["error"].is_null(), "{method}: {response}");
+                // An expression has no value if the page reloads meanwhile.
+                let is_reloading =
+                    method == "Runtime.evaluate" && response["error"]["code"] == -32000;
+                assert!(
+                    is_reloading || response["error"].is_null(),
+                    "{method}: {response}"
+                );
                 return response["result"].take();
             }
             let error_events = ["Runtime.exceptionThrown", "Log.entryAdded"];
@@ -206,6 +212,12 @@ impl Browser {
         let data = shot["data"].as_str().unwrap();
         let bytes = data_encoding::BASE64.decode(data.as_bytes()).unwrap();
         std::fs::write(path, bytes).unwrap();
+    }
+
+    /// Discards the logged responses with a status that the test has caused.
+    pub(crate) fn forgive(&mut self, status: &str) {
+        let text = format!("responded with a status of {status}");
+        self.errors.retain(|error| !error.contains(&text));
     }
 
     /// Closes the browser, and asserts that the page reported no errors.

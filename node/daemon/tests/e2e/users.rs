@@ -318,7 +318,7 @@ async fn a_deployer_is_confined_to_its_project() {
 }
 
 #[tokio::test]
-async fn a_viewer_uses_the_web_ui_over_tls() {
+async fn a_viewer_and_an_admin_use_the_web_ui_over_tls() {
     if !Browser::is_installed() {
         return;
     }
@@ -336,10 +336,22 @@ async fn a_viewer_uses_the_web_ui_over_tls() {
     browser.shows("header", "Read-only");
     browser.eval(&format!("location.hash = '#/job/{web}'"));
     browser.shows(".heading .badge", "healthy 1/1");
-    browser.counts(".heading button, [role=alert]", 0);
+    browser.counts(".heading button, [role=alert], nav [href='#/users']", 0);
     browser.click(".tabs", "Definition");
     browser.shows("[role=alert]", "user wall is a viewer");
     world.cli(0, &words("user rm wall")).await.ok();
+    browser.shows("h1", "Sign in");
+
+    // An admin has no token, and signs in with a link that its key has requested.
+    let line = add_user(&world, "alice --role admin").await;
+    add_context(&world, "home", &line).await.ok();
+    let key = std::fs::read_to_string(world.root().join("laptop/starling/contexts/home"));
+    let client = Client::tls(key.unwrap().parse().unwrap(), None, |_| {});
+    let link = client.sign_in_link().await.unwrap();
+    browser.go(&format!("https://{}/#token={}", link.address, link.token));
+    browser.click("header", "Users");
+    browser.shows("tbody", "alice");
+    world.cli(0, &words("user rm alice")).await.ok();
     browser.shows("h1", "Sign in");
     // `close` would report the refused requests as console errors.
     drop(browser);

@@ -1,8 +1,11 @@
 //! The web UI in a real browser.
 
 mod deploying;
+mod editing;
 mod large;
 mod pictures;
+mod usage;
+mod views;
 mod whatif;
 
 use std::path::PathBuf;
@@ -192,23 +195,4 @@ async fn services_show_with_their_published_names() {
     world.cli(0, &["stop", &id]).await.ok();
     world.over(0, &id).await;
     world.end().await;
-}
-
-#[tokio::test]
-async fn the_web_ui_shows_nothing_without_the_token() {
-    if !Browser::is_installed() {
-        return;
-    }
-    let world = World::of(1).await;
-    let url = address(&world).await;
-    let (base_url, token) = url.split_once("#token=").unwrap();
-    let mut browser = Browser::open();
-    browser.go(base_url);
-    browser.until("document.querySelector('form input') != null");
-    assert_eq!(browser.eval("document.querySelectorAll('.node').length"), 0);
-    browser.eval(&format!(
-        "document.querySelector('form input').value = '{token}'; document.querySelector('form button').click()"
-    ));
-    browser.until("document.querySelectorAll('.node').length == 1");
-    // `close` is not called, because the refused requests are in the browser's log.
 }

@@ -239,7 +239,7 @@ impl Authority for Users {
         let (roster, now) = (self.roster(), self.now());
         roster.role(&self.me)?;
         match proof {
-            Proof::Token(secret) => Some(view(roster.user_by_bearer(&hash(secret), now)?, false)),
+            Proof::TokenHash(hash) => Some(view(roster.user_by_bearer(&KeyId(*hash), now)?, false)),
             Proof::Key(key) => match roster.user_by_key(&KeyId(*key), now) {
                 Some(credential) => Some(view(credential, true)),
                 None => {

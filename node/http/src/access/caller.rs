@@ -10,6 +10,7 @@ use starling_api::{ApiError, CredentialKind, UserRole, UserView, clipped};
 
 use super::forbidden;
 use crate::reply::Refusal;
+use crate::sessions::Session;
 
 /// A user, and the way in which it was authenticated.
 #[derive(Clone)]
@@ -19,6 +20,8 @@ pub(crate) struct Identity {
     pub(crate) proof: Option<Proof>,
     /// The client's address. `None` for the Unix socket.
     pub(crate) from: Option<IpAddr>,
+    /// The session or link whose token stood for the credential.
+    pub(crate) session: Option<Arc<Session>>,
 }
 
 impl Identity {
@@ -27,8 +30,17 @@ impl Identity {
         let mut user = UserView::default();
         (user.name, user.access) = (name.to_owned(), UserRole::Admin.into());
         user.kind = CredentialKind::Token;
-        let proof = None;
-        Self { user, proof, from }
+        let (proof, session) = (None, None);
+        Self {
+            user,
+            proof,
+            from,
+            session,
+        }
+    }
+
+    pub(crate) fn is_link(&self) -> bool {
+        self.session.as_ref().is_some_and(|it| it.is_link)
     }
 }
 

@@ -6,11 +6,15 @@ use Access::{Admin, AdminSocket, Deployer, Job, Node, Project, Socket, Task, Vie
 use Audited::{Change, Preview, Read, Routine};
 use JobUse::{Output, RollBack, Run, Stop};
 
-/// The callers that may use a route. A worker serves only `Viewer`, `Socket`, `Node` and task output.
+/// The callers that may use a route. A worker serves only `Viewer`, `Socket`, `Node`, sessions and task output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
     /// Every credential.
     Viewer,
+    /// Every credential, and the token of a link.
+    SignIn,
+    /// Every credential. The handler checks the user of the session.
+    Session,
     /// Every deployer. The handler checks the project.
     Deployer,
     /// Deployers of the project in the path.
@@ -78,6 +82,7 @@ pub(crate) const ROUTES: &[(&str, Access, Audited)] = &[
     ("GET /v1/jobs/{id}",                 Viewer,       Read),
     ("GET /v1/jobs/{id}/image",           Viewer,       Read),
     ("GET /v1/jobs/{id}/performance",     Viewer,       Read),
+    ("GET /v1/jobs/{id}/usage",           Viewer,       Read),
     ("GET /v1/jobs/{id}/logs",            Job(Output),  Read),
     ("GET /v1/jobs/{id}/file",            Job(Stop),    Read),
     ("GET /v1/jobs/{id}/results",         Job(Stop),    Read),
@@ -159,6 +164,7 @@ pub(crate) const ROUTES: &[(&str, Access, Audited)] = &[
     ("POST /v1/volumes/forget",           Admin,        Change("forget volume")),
 
     ("GET /v1/nodes",                     Viewer,       Read),
+    ("GET /v1/nodes/{id}/usage",          Viewer,       Read),
     ("GET /v1/links",                     Viewer,       Read),
     ("GET /v1/partitions",                Viewer,       Read),
     ("GET /v1/residents",                 Viewer,       Read),
@@ -195,6 +201,9 @@ pub(crate) const ROUTES: &[(&str, Access, Audited)] = &[
     ("POST /v1/users",                    Admin,        Change("add user")),
     ("DELETE /v1/users/{name}",           Admin,        Change("remove user")),
     ("POST /v1/access/key",               Access::Invited, Change("register key")),
+    ("GET /v1/sessions",                  Access::Session, Read),
+    ("POST /v1/sessions",                 Access::SignIn,  Change("sign in")),
+    ("DELETE /v1/sessions/{id}",          Access::Session, Change("end session")),
     ("GET /v1/audit",                     Admin,        Read),
 ];
 

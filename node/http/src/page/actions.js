@@ -4,14 +4,14 @@ import { ask, path, post, stream } from "./api.js";
 import { h, patch, render } from "./dom.js";
 import { count, jobLabel, label } from "./format.js";
 import { go, href, route } from "./route.js";
-import { mayChange, refresh } from "./store.js";
+import { isAdmin, mayChange, refresh } from "./store.js";
 import { button, failure, link, note } from "./widgets.js";
 
 /** Time for which a confirmation stays visible, in milliseconds. */
 const TOAST_DURATION = 5000;
 let toastTimer;
 
-function toast(text) {
+export function toast(text) {
   const element = document.getElementById("toast");
   render(element, text);
   clearTimeout(toastTimer);
@@ -20,23 +20,30 @@ function toast(text) {
 
 /**
  * A button that opens a dialog and calls `run` with the dialog's form data and a function that shows progress. `run`
- * returns a confirmation. Without a `question` it is called at once, and the dialog shows only progress or an error.
+ * returns a confirmation: a text, or content that stays in the dialog. Without a `question` it is called at once, and the
+ * dialog shows only progress or an error. A viewer gets the button only if the object `isOwn`.
  */
-function action(verb, subject, { question, fields, danger }, run) {
-  if (!mayChange()) return undefined;
+export function action(verb, subject, { question, fields, danger, primary, isOwn }, run) {
+  if (!isOwn && !mayChange()) return undefined;
   const open = () => {
     const dialog = patch(h("dialog", { "aria-label": `${verb} ${subject}`, onclose: () => dialog.remove() }));
-    const show = ({ progress, error }) => render(dialog, h("form", { onsubmit: submit },
-      h("h2", {}, `${verb} ${subject}`), question && h("p", {}, question), fields, progress && note(progress), failure(error),
-      h("div", { class: "actions" }, button(progress ? "Close" : "Cancel", () => dialog.close()),
-        h("button", { class: danger ? "primary danger" : "primary", disabled: Boolean(progress) }, verb))));
+    const show = ({ progress, error, result }) => render(dialog, h("form", { onsubmit: submit },
+      h("h2", {}, `${verb} ${subject}`), result, !result && [question && h("p", {}, question), fields], progress && note(progress), failure(error),
+      h("div", { class: "actions" }, button(progress || result ? "Close" : "Cancel", () => dialog.close()),
+        !result && h("button", { class: danger ? "primary danger" : "primary", disabled: Boolean(progress) }, verb))));
     async function submit(event) {
       event?.preventDefault();
       const form = new FormData(dialog.firstChild);
       show({ progress: "Working…" });
       try {
-        toast(await run(form, (progress) => show({ progress })));
-        dialog.close();
+        const result = await run(form, (progress) => show({ progress }));
+        if (typeof result === "string") {
+          toast(result);
+          dialog.close();
+        } else {
+          show({ result });
+          if (!dialog.open) document.body.appendChild(dialog).showModal();
+        }
       } catch (error) {
         if (dialog.open) show({ error });
         else toast(`${verb} ${subject} failed: ${error.message}`);
@@ -48,7 +55,7 @@ function action(verb, subject, { question, fields, danger }, run) {
     dialog.showModal();
     if (!question) submit();
   };
-  return button(verb, open, { key: verb, class: danger && "danger", "aria-label": `${verb} ${subject}` });
+  return button(verb, open, { key: verb, class: primary ? "primary" : danger && "danger", "aria-label": `${verb} ${subject}` });
 }
 
 export const isOpen = (job) => job.state === "active" || job.state === "stopping";
@@ -61,6 +68,7 @@ async function change(job, verb, body) {
 
 /** The buttons that apply to a job in its current state, by name. */
 export function jobActions(job) {
+  if (!mayChange(job.project ?? "")) return {};
   const name = jobLabel(job);
   const { service, state, wanted } = job.health;
   const active = job.state === "active" && state !== "replaced";
@@ -73,7 +81,7 @@ export function jobActions(job) {
     trigger: active && job.schedule && simple("Run now", "trigger", "Started a run of"),
     start: state === "stopped" && (service || job.schedule) && simple("Start", "start", "Starting"),
     retry: job.failed > 0 && job.state !== "stopping" && !service && simple("Retry", "retry", "Retrying the failed tasks of"),
-    edit: !job.run_of && mayChange() && link(href("deploy", { job: job.id }), "Edit", { class: "button" }),
+    edit: !job.run_of && link(href("deploy", { job: job.id, project: (service || job.schedule) && job.project }), "Edit", { class: "button" }),
     scale: active && service && action("Scale", name, { question: "Only the added or removed replicas are affected.", fields: replicas }, async (form) => {
       await change(job, "scale", { count: Number(form.get("count")) });
       return `Scaling ${name} to ${count(Number(form.get("count")), "replica")}`;
@@ -96,12 +104,12 @@ export function taskActions(job, task) {
     await post(path`/v1/tasks/${task.id}/${endpoint}`);
     return `${confirmation} ${name}`;
   });
-  if (job.state !== "active" || task.ended_at_ms) return undefined;
+  if (job.state !== "active" || task.ended_at_ms || !mayChange(job.project ?? "")) return undefined;
   if (!job.health.service) return simple("Stop", "stop", "Stopping", { danger: true, question: "The task will not run again." });
   return task.state === "running" && simple("Restart", "restart", "Restarting", { question: "The task is stopped and started again, possibly on another node." });
 }
 
-export const takeDown = (project) => action("Take down", project, {
+export const takeDown = (project) => mayChange(project) && action("Take down", project, {
   danger: true, question: "All services, jobs and schedules of the project will be stopped. Volumes are kept.",
 }, async (_, progress) => {
   await stream(path`/v1/projects/${project}/down`, { method: "POST" }, (event) => progress(event.text));
@@ -109,6 +117,7 @@ export const takeDown = (project) => action("Take down", project, {
 });
 
 export function nodeActions(node) {
+  if (!isAdmin()) return undefined;
   const name = label(node);
   const simple = (verb, endpoint, confirmation, options = {}) => action(verb, name, options, async () => {
     await post(path`/v1/nodes/${node.id}/${endpoint}`);

@@ -1,16 +1,28 @@
-// Client for the daemon's HTTP API. The token is stored for this tab only.
+// Client for the daemon's HTTP API. The browser stores the token of its session, and never the credential that began it.
 
-const KEY = "token";
+const KEY = "session";
 
-/** Removes the token from the URL, so that it is neither shared nor stored in the browser history. */
-export function takeToken() {
-  const given = location.hash.match(/^#token=(.+)$/);
-  if (!given) return;
-  sessionStorage.setItem(KEY, decodeURIComponent(given[1]));
-  history.replaceState(null, "", "#/");
+export const isSignedIn = () => Boolean(localStorage.getItem(KEY));
+const session = () => JSON.parse(localStorage.getItem(KEY)) ?? {};
+
+/** Exchanges a credential for a session, which replaces the present one. */
+export async function signIn(token) {
+  const first = (names) => names.find((name) => navigator.userAgent.includes(name));
+  const client = [first(["Firefox", "Edg", "Chrome", "Safari"])?.replace("Edg", "Edge"), first(["Android", "iPhone", "iPad", "Windows", "Mac", "Linux"])].filter(Boolean).join(" on ");
+  const begun = await json("/v1/sessions", { method: "POST", body: { client }, token: token.trim() });
+  const earlier = session();
+  localStorage.setItem(KEY, JSON.stringify({ id: begun.session.id, user: begun.session.user, token: begun.token }));
+  if (earlier.id) await ask(path`/v1/sessions/${earlier.id}`, { method: "DELETE", token: earlier.token }).catch(() => {});
 }
 
-export const setToken = (token) => sessionStorage.setItem(KEY, token.trim());
+/** Forgets a session that has ended, and all data of the page. */
+export function signOut() {
+  localStorage.removeItem(KEY);
+  location.reload();
+}
+
+// Another tab has signed out, or in as another user.
+addEventListener("storage", ({ key, oldValue }) => key === KEY && JSON.parse(oldValue)?.user !== session().user && location.reload());
 
 /** Builds a path from a template, and escapes the inserted values. */
 export const path = (parts, ...values) => String.raw(parts, ...values.map(encodeURIComponent));
@@ -24,8 +36,8 @@ class Refused extends Error {
 }
 
 /** Sends a request, with `body` as JSON. */
-export async function ask(url, { body, ...options } = {}) {
-  const headers = { authorization: `Bearer ${sessionStorage.getItem(KEY) ?? ""}` };
+export async function ask(url, { body, token = session().token, ...options } = {}) {
+  const headers = { authorization: `Bearer ${token}` };
   if (body) headers["content-type"] = "application/json";
   let answer;
   try {
@@ -35,6 +47,7 @@ export async function ask(url, { body, ...options } = {}) {
     throw new Refused({ code: "away", message: "the daemon is not responding", remedy: "check that it is running, then run `starling open`" });
   }
   if (answer.ok) return answer;
+  if (answer.status === 401 && token && token === session().token) signOut();
   const error = await answer.json().catch(() => ({ code: "broken", message: answer.statusText }));
   throw new Refused(error);
 }

@@ -1,16 +1,20 @@
 // The deploy view: edit a file, see its plan, and apply it.
 
 import { isLost, path, query, stream } from "./api.js";
+import { difference, editor, showLine } from "./code.js";
 import { h } from "./dom.js";
 import { label } from "./format.js";
 import { href } from "./route.js";
 import { changed, draw, keep, refresh, use, useNodes } from "./store.js";
-import { badge, button, card, failure, heading, link, note, table } from "./widgets.js";
+import { checkDrift, checkLatest, rebase, useRisks, useStored } from "./stored.js";
+import { badge, button, card, failure, heading, link, loading, note, table } from "./widgets.js";
 
 /** Maximum size of a file to open, in bytes. */
 const MAX_FILE_SIZE = 256 * 1024;
 /** Maximum number of progress messages shown. */
 const MAX_MESSAGES = 200;
+/** A message about a line of a YAML or TOML file. */
+const PLACE = /^file:(?: line | TOML parse error at line )?(\d+)(?:, column \d+\n(?:.*\|.*\n)*|: *)(.*)/gm;
 const ACTION_LEVELS = { new: "ok", changed: "busy", removed: "error" };
 const OUTCOMES = { new: "submitted", removed: "stopped" };
 const EXAMPLE = `Paste a Compose file, a TOML job file
@@ -22,7 +26,7 @@ services:
     ports: ["8080:80"]
     restart: always`;
 
-/** The drafts by the ID of the edited job. They survive a change of view, but are not stored: files may contain secrets. */
+/** The drafts by the edited project or job. They survive a change of view, but are not stored: files may contain secrets. */
 const drafts = new Map();
 
 /** Changes the request, which outdates its plan. */
@@ -31,42 +35,44 @@ function edit(draft, changes) {
   draw();
 }
 
-function selectLine(number) {
-  const area = document.querySelector("textarea");
-  if (!area) return;
-  const lines = area.value.split("\n");
-  const end = lines.slice(0, number).join("\n").length;
-  area.focus();
-  area.setSelectionRange(end - (lines[number - 1]?.length ?? 0), end);
-  area.scrollTop = (area.scrollHeight * number) / lines.length - area.clientHeight / 2;
+/** The errors and warnings of a draft that name a line, by its number. */
+function marks({ plan, error }) {
+  const located = (level, texts = []) => texts.flatMap((text) => [...text.matchAll(PLACE)]).map(([, line, text]) => [line, { level, text: text.replaceAll("`", "") }]);
+  return Object.fromEntries([...located("warning", plan?.warnings), ...located("error", error && [error.message])]);
 }
 
 /** Runs `work` with the request, while the form is locked. */
 async function run(draft, work) {
-  const { text, project, on, prune } = draft.request;
+  const { text, project, on, prune, ignore } = draft.request;
   Object.assign(draft, { isBusy: true, error: undefined });
   draw();
   document.getElementById("outcome").focus();
-  await work({ text, project: project?.trim() || undefined, on: on || undefined, prune }).catch((error) => { draft.error = error; });
+  await work({ text, project: project?.trim() || undefined, on: on || undefined, prune, ignore }).catch((error) => { draft.error = error; });
   draft.isBusy = false;
   draw();
-  const [, line] = draft.error?.message.match(/^file:(\d+)/) ?? [];
-  if (line) selectLine(Number(line));
+  const [line] = Object.keys(marks({ error: draft.error }));
+  if (line) showLine(Number(line));
 }
 
 const plan = (draft) => run(draft, async (body) => {
-  Object.assign(draft, { plan: undefined, progress: undefined });
+  Object.assign(draft, { plan: undefined, progress: undefined, accepted: 0 });
+  if (draft.revision) await checkDrift(draft);
   draft.plan = await query("/v1/plan", { method: "POST", body });
 });
 
 const isDone = (draft) => draft.progress.at(-1)?.kind === "done";
 
 const apply = (draft) => run(draft, async (body) => {
+  if (draft.revision) await checkLatest(draft);
   draft.progress = [];
   await stream("/v1/apply", { method: "POST", body }, (event) => {
     draft.progress = [...draft.progress, event].slice(-MAX_MESSAGES);
     changed();
-  }).catch((error) => isLost(error) || Promise.reject(error)).finally(refresh);
+  }).catch((error) => isLost(error) || Promise.reject(error)).finally(async () => {
+    // Without this, the next plan warns of the new revision.
+    if (draft.revision) await rebase(draft).catch(() => {});
+    refresh();
+  });
   draft.isEdited = !isDone(draft);
 });
 
@@ -78,7 +84,7 @@ async function open(draft, input) {
   draw();
 }
 
-function editor(draft, isOneJob) {
+function form(draft, isOneJob) {
   const { request, isBusy } = draft;
   const bind = (name) => ({ name, oninput: ({ target }) => edit(draft, { [name]: target.type === "checkbox" ? target.checked : target.value }) });
   const submit = (event) => {
@@ -86,12 +92,13 @@ function editor(draft, isOneJob) {
     plan(draft);
   };
   return h("form", { class: "card", onsubmit: submit },
-    h("div", { class: "tools" }, h("h2", {}, "File"),
+    h("div", { class: "tools" }, h("h2", {}, draft.revision ? `File of revision ${draft.revision.revision}` : "File"),
+      draft.isEdited && draft.original.text && button("Discard edits", () => { drafts.delete(draft.key); draw(); }, { disabled: isBusy }),
       h("label", { class: "button" }, "Open file…", h("input", { type: "file", class: "unseen", disabled: isBusy, onchange: ({ target }) => open(draft, target) }))),
-    h("textarea", { ...bind("text"), value: request.text, readonly: isBusy, required: true, placeholder: EXAMPLE, "aria-label": "File", spellcheck: "false", autocapitalize: "off", wrap: "off" }),
+    editor({ ...bind("text"), value: request.text, readonly: isBusy, required: true, placeholder: EXAMPLE }, marks(draft)),
     h("div", { class: "tools" },
       !isOneJob && [
-        h("label", {}, "Project", h("input", { ...bind("project"), value: request.project ?? "", readonly: isBusy, placeholder: "from the file", size: 12 })),
+        !draft.revision && h("label", {}, "Project", h("input", { ...bind("project"), value: request.project ?? "", readonly: isBusy, placeholder: "from the file", size: 12 })),
         h("label", {}, "Node", h("select", { ...bind("on"), disabled: isBusy }, h("option", { value: "" }, "any"),
           useNodes().map(label).map((name) => h("option", { key: name, selected: name === request.on }, name)))),
         h("label", {}, h("input", { ...bind("prune"), type: "checkbox", checked: request.prune, disabled: isBusy }), "Stop the project's jobs that are not in the file"),
@@ -99,9 +106,14 @@ function editor(draft, isOneJob) {
       h("div", { class: "actions" }, h("button", { class: !draft.plan && "primary", disabled: isBusy }, "Plan"))));
 }
 
-function planCard(draft) {
+function planCard(draft, risks) {
   const { project, changes, warnings, steps, quotas = [] } = draft.plan;
   const stops = steps.some((step) => step.action === "removed");
+  const isAccepted = draft.accepted >= risks.length;
+  const accept = ({ target }) => {
+    draft.accepted = target.checked ? risks.length : 0;
+    draw();
+  };
   return card(project ? `Plan for project ${project}` : "Plan", null,
     [...warnings, ...quotas].map((text, at) => h("p", { class: `callout ${at < warnings.length ? "warning" : "idle"}` }, text)),
     table(steps.map((step, at) => ({ ...step, at })), {
@@ -112,7 +124,8 @@ function planCard(draft) {
         ...(step.differences ?? []).map((it) => h("div", {}, h("code", {}, `${it.key}: ${it.old} → ${it.new}`)))),
     }, { key: (step) => step.at, isPaged: false, empty: "The file has no jobs." }),
     !draft.progress && h("div", { class: "tools" }, !changes && note("The cluster already matches this file."),
-      h("div", { class: "actions" }, changes && button("Apply", () => apply(draft), { class: stops ? "primary danger" : "primary" }))));
+      changes && risks.length && h("label", {}, h("input", { type: "checkbox", checked: isAccepted, onchange: accept }), "Also apply the changes that are not my edits"),
+      h("div", { class: "actions" }, changes && button("Apply", () => apply(draft), { class: stops ? "primary danger" : "primary", disabled: !isAccepted || draft.isBusy }))));
 }
 
 function progressCard(draft) {
@@ -120,23 +133,45 @@ function progressCard(draft) {
   const [level, state] = isBusy ? ["busy", "applying"] : error ? ["error", "failed"] : isDone(draft) ? ["ok", "applied"] : ["warning", "connection lost"];
   const line = ({ kind, text, applied }) => text && h("li", { class: kind === "warning" && "warning" },
     applied ? h("span", {}, link(href(`job/${applied.job}`), applied.name || applied.job), ` ${OUTCOMES[applied.action] ?? applied.action}`) : text);
-  return card("Progress", [badge(level, state), link(href(""), "Go to overview", { class: "button" })],
+  return card("Progress", [badge(level, state), draft.plan.project && link(href(`project/${draft.plan.project}`), "Revisions", { class: "button" }), link(href(""), "Go to overview", { class: "button" })],
     h("ol", { class: "events body", "aria-live": "polite" }, progress.map(line)),
     level === "warning" && h("p", { class: "callout warning" }, "A deployment that has started continues without the browser. The overview shows its result."));
 }
 
-export function deployView(_, { job = "" }) {
-  if (!drafts.has(job)) {
-    const text = job ? use(path`/v1/jobs/${job}/file`, Infinity)?.text : "";
-    if (text === undefined) return heading("Edit job");
-    drafts.set(job, { request: { text, prune: false }, isBusy: false });
+/** The start of a draft: a project's stored file, one job as a job file, or nothing. `undefined` while it loads. */
+function useOrigin(project, job) {
+  if (project) return useStored(project);
+  const text = job ? use(path`/v1/jobs/${job}/file`, Infinity)?.text : "";
+  return text === undefined ? undefined : { request: { text, prune: false } };
+}
+
+export function deployView(_, { job = "", project: asked }) {
+  // A job is edited in its project's file, if that was stored.
+  const declared = asked && job && use(path`/v1/projects/${asked}/declared`);
+  if (asked && job && !declared) return loading();
+  const project = (!job || declared?.has_source) && asked;
+  const key = project ? `project ${project}` : job;
+  const title = heading(project ? `Edit ${project}` : job ? "Edit job" : "Deploy", null, project && job && link(href("deploy", { job }), "Edit only the job", { class: "button" }));
+  if (!drafts.has(key)) {
+    const origin = useOrigin(project, job);
+    if (!origin?.request) return [title, failure(origin?.error) ?? loading()];
+    drafts.set(key, { ...origin, key, original: origin.request, isBusy: false });
+    if (project) checkDrift(drafts.get(key));
   }
-  const draft = drafts.get(job);
-  // Without unapplied edits, the next visit reads the job's file again.
-  keep(`draft ${job}`, () => ({ close: () => job && !draft.isEdited && drafts.delete(job) }));
-  return [heading(job ? "Edit job" : "Deploy"), h("div", { key: job, class: "deploy" }, editor(draft, job), h("div", { id: "outcome", tabindex: -1 },
-    draft.plan && planCard(draft),
-    draft.progress && progressCard(draft),
-    failure(draft.error),
-    !draft.plan && !draft.error && h("p", { class: "card empty" }, draft.isBusy ? "Planning…" : "Choose Plan to see what would change. Nothing changes until you apply the plan.")))];
+  const draft = drafts.get(key);
+  // Without unapplied edits, the next visit reads the file again.
+  keep(`draft ${key}`, () => ({ close: () => key && !drafts.get(key)?.isEdited && drafts.delete(key) }));
+  const risks = project && !draft.progress ? useRisks(draft) : [];
+  const [original, text] = [draft.original.text, draft.request.text];
+  return [
+    title,
+    job && !project && note("This is the job alone, as a job file. If the job has a project, applying the file makes it the project's stored file."),
+    risks.map((content) => h("div", { class: "callout warning" }, content)),
+    h("div", { key, class: "deploy" }, form(draft, job && !project), h("div", { id: "outcome", tabindex: -1 },
+      draft.plan && planCard(draft, risks),
+      draft.progress && progressCard(draft),
+      failure(draft.error),
+      !draft.plan && !draft.error && h("p", { class: "card empty" }, draft.isBusy ? "Planning…" : "Choose Plan to see what would change. Nothing changes until you apply the plan."),
+      original && original !== text && card("Your edits", null, difference(original, text)))),
+  ];
 }

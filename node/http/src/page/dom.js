@@ -12,8 +12,8 @@ const LIVE = new Set(["value", "checked", "selected"]);
  */
 export const h = (tag, props = {}, ...children) => ({ tag, props, children });
 
-/** The last rendered properties of each element, and its child nodes by key. */
-const lastProps = new WeakMap();
+/** The last rendered description of each element, and its child nodes by key. */
+const lastShown = new WeakMap();
 const lastChildren = new WeakMap();
 
 function setProp(element, name, value) {
@@ -33,11 +33,12 @@ export function patch(child, node) {
     return node;
   }
   node ??= SVG_TAGS.has(child.tag) ? document.createElementNS(SVG, child.tag) : document.createElement(child.tag);
-  const before = lastProps.get(node) ?? {};
+  if (lastShown.get(node) === child) return node;
+  const before = lastShown.get(node)?.props ?? {};
   for (const name of Object.keys({ ...before, ...child.props })) {
     if (name !== "key" && child.props[name] !== before[name]) setProp(node, name, child.props[name]);
   }
-  lastProps.set(node, child.props);
+  lastShown.set(node, child);
   render(node, child.children);
   return node;
 }

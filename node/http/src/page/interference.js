@@ -2,8 +2,8 @@
 
 import { h } from "./dom.js";
 import { times } from "./format.js";
-import { useItems } from "./store.js";
-import { card, heading, note } from "./widgets.js";
+import { use } from "./store.js";
+import { card, heading, loading, note } from "./widgets.js";
 
 function cell(pair) {
   if (!pair) return h("td");
@@ -17,7 +17,8 @@ function cell(pair) {
 }
 
 export function interferenceView() {
-  const pairs = useItems("/v1/interference", 30_000);
+  const pairs = use("/v1/interference", 30_000)?.items;
+  if (!pairs) return [heading("Interference"), loading()];
   const names = [...new Set(pairs.map((pair) => pair.class))].sort();
   const known = new Map(pairs.map((pair) => [`${pair.class}\n${pair.beside}`, pair]));
   return [

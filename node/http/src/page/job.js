@@ -3,8 +3,9 @@
 import { isOpen, jobActions, taskActions } from "./actions.js";
 import { addresses } from "./addresses.js";
 import { path } from "./api.js";
+import { listing } from "./code.js";
 import { h } from "./dom.js";
-import { ago, bytes, cpuUsage, jobLabel, join, span, times } from "./format.js";
+import { ago, cpuUsage, jobLabel, join, times } from "./format.js";
 import { LEVELS, healthBadge, lastRun, logsAddress, nextRun, taskCounts } from "./lists.js";
 import { logs } from "./logs.js";
 import { performanceCard } from "./performance.js";
@@ -12,7 +13,8 @@ import { href } from "./route.js";
 import { sharingFacts } from "./sharing.js";
 import { use, useEvents, useItems, useTasks } from "./store.js";
 import { eventList } from "./timeline.js";
-import { badge, card, choice, facts, heading, link, nodeLink, table, tabs } from "./widgets.js";
+import { usageCard } from "./usage.js";
+import { badge, card, choice, duration, facts, heading, link, nodeLink, ranked, since, size, table, tabs } from "./widgets.js";
 
 /** Time range of a job's events, in milliseconds. */
 const EVENT_RANGE = 7 * 86_400_000;
@@ -25,10 +27,12 @@ export function taskBadge(job, task) {
   return task.state === "running" && check ? badge("warning", `running, ${check}`) : badge(taskLevel(job, task), task.offered ? "offered" : task.state);
 }
 
+export const cpu = (millis) => ranked(millis, cpuUsage(millis));
+
 /** The columns for the usage that a node measures. `usageOf` returns it for a row. */
 export const usageColumns = (usageOf) => ({
-  CPU: (row) => usageOf(row)?.cpu_millis !== undefined && cpuUsage(usageOf(row).cpu_millis),
-  Memory: (row) => usageOf(row)?.memory !== undefined && bytes(usageOf(row).memory),
+  CPU: (row) => usageOf(row)?.cpu_millis !== undefined && cpu(usageOf(row).cpu_millis),
+  Memory: (row) => usageOf(row)?.memory !== undefined && size(usageOf(row).memory),
 });
 
 export const slowdown = (usage) => usage?.slowdown >= 1.3 && `${times(usage.slowdown)} slowdown`;
@@ -54,7 +58,7 @@ function tasksCard(job, state, measured) {
     State: (task) => taskBadge(job, task),
     Details: details,
     Node: (task) => nodeLink(task.node),
-    Duration: (task) => task.state !== "pending" && task.started_at_ms && span(Math.max(0, (task.ended_at_ms ?? Date.now()) - task.started_at_ms)),
+    Duration: (task) => task.state !== "pending" && task.started_at_ms && duration(Math.max(0, (task.ended_at_ms ?? Date.now()) - task.started_at_ms)),
     Restarts: (task) => retries(task) + task.moves,
     ...usageColumns((task) => usage.get(task.id)),
     "": (task) => h("div", { class: "actions" }, taskActions(job, task)),
@@ -67,7 +71,7 @@ function runsCard(job) {
     Run: (run) => link(href(`job/${run.id}`), jobLabel(run)),
     Health: healthBadge,
     Details: (run) => run.health.reason,
-    Started: (run) => ago(run.run_of.at_ms),
+    Started: (run) => since(run.run_of.at_ms),
     "": (run) => h("div", { class: "actions" }, link(logsAddress(run), "Logs", { class: "button" })),
   }, { key: (run) => run.id, empty: "The job history has no run of this schedule." }));
 }
@@ -85,6 +89,7 @@ function summary(job, query) {
       ["Last run", listed && lastRun(listed)],
       ["Next run", job.schedule && isOpen(job) && nextRun(job)],
       ["Run of", job.run_of && link(href(`job/${job.run_of.job}`), job.run_of.name || job.run_of.job)],
+      ["Project", job.project && link(href(`project/${job.project}`), job.project)],
       ["Image", spec.image],
       ["Command", spec.command?.length && h("code", {}, spec.command.map((word) => (/^[^\s"']+$/.test(word) ? word : JSON.stringify(word))).join(" "))],
       ["Volumes", spec.volumes?.join(", ")],
@@ -121,9 +126,12 @@ export function jobView(id, query) {
     callout(job, query),
     tabs({
       Summary: () => summary(job, query),
-      ...(!job.schedule && { Logs: () => logs(job, query.task, true) }),
+      ...(!job.schedule && {
+        Logs: () => logs(job, query.task, true),
+        Usage: () => usageCard(path`/v1/jobs/${job.id}/usage`, "They are sums over the tasks of all versions. Requests are those through an ingress."),
+      }),
       Events: () => card(null, null, eventList(useEvents(EVENT_RANGE, job.id))),
-      Definition: () => card(null, null, h("pre", { tabindex: 0, "aria-label": "Job file" }, use(path`/v1/jobs/${job.id}/file`, 10_000)?.text)),
+      Definition: () => card(null, null, listing(use(path`/v1/jobs/${job.id}/file`, 10_000)?.text.trimEnd() ?? "")),
     }),
   ];
 }

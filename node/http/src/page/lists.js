@@ -3,11 +3,11 @@
 import { isOpen, jobActions } from "./actions.js";
 import { path } from "./api.js";
 import { h } from "./dom.js";
-import { ago, bytes, count, groupBy, jobLabel, join, label, span, taskLabel, time } from "./format.js";
+import { ago, count, groupBy, jobLabel, join, label, span, taskLabel, time } from "./format.js";
 import { targetState } from "./performance.js";
 import { href } from "./route.js";
 import { use, useTasks } from "./store.js";
-import { badge, card, choice, heading, link, matches, nodeLink, search, table } from "./widgets.js";
+import { badge, card, choice, heading, link, matches, nodeLink, ranked, search, since, size, table } from "./widgets.js";
 
 /** The level of each state of a task, and of each result of a run. */
 export const LEVELS = { pending: "busy", starting: "busy", running: "ok", succeeded: "ok", failed: "error", stopped: "idle" };
@@ -52,7 +52,7 @@ export function jobsView(_, { state, project, type }) {
     Details: jobDetails,
     Type: kind,
     Restarts: (job) => job.retries,
-    Submitted: (job) => ago(job.submitted_at_ms),
+    Submitted: (job) => since(job.submitted_at_ms),
   }, { key: (job) => job.id, row: (job) => ({ "data-job": job.id }), empty: all?.length ? "No job matches the filters." : "There are no jobs yet." }))];
 }
 
@@ -60,10 +60,10 @@ export function jobsView(_, { state, project, type }) {
 export function lastRun({ schedule: { last_run: run } }) {
   if (!run) return "none yet";
   const state = run.active ? badge("busy", "running") : badge(LEVELS[run.result] ?? "idle", run.result);
-  return [state, " ", link(href(`job/${run.jobs[0]}`), ago(run.at_ms))];
+  return [state, " ", link(href(`job/${run.jobs[0]}`), since(run.at_ms))];
 }
 
-export const nextRun = ({ schedule: { next_at_ms: [at] } }) => at && `${time(at)}, in ${span(Math.max(1000, at - Date.now()))}`;
+export const nextRun = ({ schedule: { next_at_ms: [at] } }) => at && ranked(at, `${time(at)}, in ${span(Math.max(1000, at - Date.now()))}`);
 
 export function schedulesView() {
   const jobs = use("/v1/jobs")?.items.filter((job) => job.schedule && isOpen(job) && job.health.state !== "replaced");
@@ -99,7 +99,7 @@ export function volumesView() {
     State: (volume) => badge(...volumeState(volume)),
     Details: (volume) => join([volume.unavailable, volume.last_error, volume.leftovers.length && count(volume.leftovers.length, "leftover")], "; "),
     Node: ({ node }) => nodeLink(node),
-    Size: (volume) => detail(volume)?.size !== undefined && bytes(detail(volume).size),
+    Size: (volume) => detail(volume)?.size !== undefined && size(detail(volume).size),
     "Used by": (volume) => list(detail(volume)?.tasks?.map((user) => link(href(`task/${user.task}`), taskLabel(tasks.get(user.task) ?? user)))),
     Copies: ({ copies, wanted_copies: wanted }) => list(copies.map((copy) => `${label(copy.node)}, ${ago(copy.taken_at_ms)}`)) || (wanted ? `0 of ${wanted}` : "none"),
   }, { key: ({ name }) => name, empty: volumes?.length ? "No volume matches the filter." : "There are no named volumes. A job creates one on first use." }))];

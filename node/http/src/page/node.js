@@ -2,6 +2,7 @@
 
 import { nodeActions } from "./actions.js";
 import { nodeAddress } from "./addresses.js";
+import { path } from "./api.js";
 import { h } from "./dom.js";
 import { cores, groupBy, join, label, share, span, taskLabel, times } from "./format.js";
 import { slowdown, usageColumns } from "./job.js";
@@ -9,7 +10,8 @@ import { LEVELS } from "./lists.js";
 import { href } from "./route.js";
 import { holds, resources } from "./sharing.js";
 import { use, useItems, useNodes, useTasks } from "./store.js";
-import { badge, card, choice, facts, heading, link, matches, meter, nodeLink, note, search, table } from "./widgets.js";
+import { usageCard } from "./usage.js";
+import { badge, card, choice, duration, facts, heading, link, matches, meter, nodeLink, note, search, table } from "./widgets.js";
 
 /** Built-in labels, which are omitted from the label list. */
 const BUILT_IN = new Set(["arch", "os", "name", "containers", "vm", "files", "engine-options", "processes", "process-volumes", "volume-copies", "services",
@@ -24,6 +26,8 @@ function state(node) {
   if (node.state === "suspect") return ["warning", "not responding"];
   return node.draining ? ["idle", "draining"] : ["ok", "alive"];
 }
+
+export const nodeBadge = (node) => badge(...state(node));
 
 function meters({ capacity, free, idle_cpu_millis: idle }) {
   const used = (key) => meter(1 - free[key] / capacity[key], share(capacity[key] - free[key], capacity[key]));
@@ -40,7 +44,7 @@ function nodeCard(node, tasks) {
     { key: task.task, class: join([task.state, slowdown(task) && "slowed"], " "), title: join([task.state, slowdown(task)]) });
   const extras = join([...resources(node), ...holds(node).slice(0, 2)], "; ");
   return h("article", { key: node.id, class: "card node", "data-state": node.state },
-    h("div", { class: "heading" }, h("h3", {}, nodeLink(node)), node.self && h("span", { class: "note" }, "this node"), badge(...state(node))),
+    h("div", { class: "heading" }, h("h3", {}, nodeLink(node)), node.self && h("span", { class: "note" }, "this node"), nodeBadge(node)),
     node.state === "dead" ? [note(`Last seen ${span(node.record_age_ms)} ago.`), h("div", { class: "actions" }, nodeActions(node))] : [
       facts(meters(node)),
       extras && note(extras),
@@ -87,15 +91,16 @@ export function nodeView(id) {
   const labels = Object.entries(node.labels).filter(([key]) => !BUILT_IN.has(key) && !key.startsWith("resource."));
   const slowed = interference(tasks);
   return [
-    heading(label(node), badge(...state(node)), nodeActions(node)),
+    heading(label(node), nodeBadge(node), nodeActions(node)),
     problems?.map(({ level, text }) => h("p", { class: `callout ${level}` }, text)),
-    card("Tasks", null, table(tasks, {
+    card("Tasks", null, table(use("/v1/residents") && tasks, {
       Task: (task) => link(href(`task/${task.task}`), taskLabel(task)),
       State: (task) => badge(LEVELS[task.state], task.state),
       Details: slowdown,
-      Duration: (task) => span(task.for_ms),
+      Duration: (task) => duration(task.for_ms),
       ...usageColumns((task) => task),
     }, { key: (task) => task.task, empty: node.state === "alive" ? "No tasks run on this node." : "The node's tasks are unknown while it is unreachable." })),
+    usageCard(path`/v1/nodes/${id}/usage`, "CPU covers all processes, and memory includes reservations. Requests are those of this node's ingress."),
     card("Details", null, h("div", { class: "body" }, facts([
       ...(node.state === "dead" ? [] : [...meters(node), ["Unreserved CPU", `${cores(node.free.cpu_millis)} cores`], ["Pressure", join(pressure)]]),
       ["Interference", slowed.length && slowed],

@@ -3,12 +3,13 @@
 import { isOpen, jobActions, takeDown } from "./actions.js";
 import { addresses } from "./addresses.js";
 import { h } from "./dom.js";
-import { bytes, count, cpuUsage, groupBy, jobLabel, sum } from "./format.js";
+import { count, groupBy, jobLabel, sum } from "./format.js";
+import { cpu } from "./job.js";
 import { healthBadge, jobDetails, logsAddress } from "./lists.js";
 import { nodeCards } from "./node.js";
 import { href, setQuery } from "./route.js";
 import { use, useNodes, useTasks } from "./store.js";
-import { button, link, note, paged, table } from "./widgets.js";
+import { button, link, loading, note, paged, size, table } from "./widgets.js";
 
 /** Number of problems that are listed until the user asks for all. */
 const LISTED_PROBLEMS = 4;
@@ -66,15 +67,15 @@ function project(name, jobs, tasksByJob) {
     Health: healthBadge,
     Details: jobDetails,
     Address: (job) => job.health.service && isOpen(job) && addresses(job, tasks(job).map((task) => task.node), 2),
-    CPU: (job) => usage(job, "cpu_millis", cpuUsage),
-    Memory: (job) => usage(job, "memory", bytes),
+    CPU: (job) => usage(job, "cpu_millis", cpu),
+    Memory: (job) => usage(job, "memory", size),
     "": controls,
   }, {
     key: (job) => job.id,
     row: (job) => ({ "data-job": job.id }),
     isPaged: false,
     corners: {
-      Name: h("h2", {}, name ? link(href("jobs", { project: name }), name) : "No project"),
+      Name: h("h2", {}, name ? link(href(`project/${name}`), name) : "No project"),
       "": name && jobs.some(isOpen) && h("div", { class: "actions" }, takeDown(name)),
     },
   }));
@@ -84,7 +85,7 @@ export function overview(_, query) {
   const [status, jobs] = [use("/v1/status"), use("/v1/jobs")?.items];
   const [nodes, tasks] = [useNodes(), useTasks()];
   const title = h("h1", { class: "unseen" }, "Overview");
-  if (!status || !jobs) return [title, h("p", { class: "empty" }, "Loading…")];
+  if (!status || !jobs) return [title, loading()];
   const [selected, others] = select(jobs, status);
   const [shown, pager] = paged(selected);
   const tasksByJob = groupBy(tasks, ({ task }) => task.split(".")[0]);

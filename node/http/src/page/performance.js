@@ -1,5 +1,6 @@
 // A job's performance: its target, its usage, and the chart with the sizing decisions.
 
+import { ceiling, curve, latency, number } from "./chart.js";
 import { h } from "./dom.js";
 import { bytes, cores, count, span, sum, time } from "./format.js";
 import { card, facts, moment } from "./widgets.js";
@@ -14,8 +15,6 @@ const FOOT = 44;
 const MAX_SCALE = 3;
 const LISTED = 20;
 
-const number = (value) => String(Number(value.toPrecision(value < 10 ? 2 : 3)));
-const latency = (ms) => (ms < 1000 ? `${number(ms)} ms` : `${number(ms / 1000)} s`);
 /** For each kind of target, the name and the format of its values. */
 const KINDS = {
   p95: ["p95 latency", latency],
@@ -59,22 +58,6 @@ function figures(view) {
     ["Reserved now", view.decisions.length && tasks.length && `${size(tasks.map((task) => task.reserved))} by ${count(tasks.length, "task")}`],
     ["Suggested reservation", !target?.kind && view.suggested && `${size([view.suggested])} per task`],
   ].filter(([, value]) => value);
-}
-
-/** Rounds up to a number whose half is also round. */
-function ceiling(value) {
-  const power = 10 ** Math.floor(Math.log10(value));
-  return power * [1, 2, 3, 4, 6, 8, 10].find((step) => step * power >= value * 0.999);
-}
-
-/** The path through the samples' values. A missing value leaves a gap. */
-function curve(samples, key, x, y) {
-  const command = (sample, at) => {
-    if (sample[key] === undefined) return "";
-    const point = `${x(sample.at_ms).toFixed(1)},${y(sample[key]).toFixed(1)}`;
-    return samples[at - 1]?.[key] === undefined ? `M${point}h0` : `L${point}`;
-  };
-  return samples.map(command).join("");
 }
 
 const triangle = (x, y) => `M${x},${y}l5,10h-10Z`;

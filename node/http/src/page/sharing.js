@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { bytes, count, join, label, sum } from "./format.js";
 import { href } from "./route.js";
 import { use, useItems } from "./store.js";
-import { card, heading, link, meter, note, table } from "./widgets.js";
+import { card, heading, link, meter, note, ranked, table } from "./widgets.js";
 
 /** Formats amounts by resource, given in bytes or in thousandths. */
 function amounts(all) {
@@ -74,10 +74,10 @@ export function projectsView() {
     note("When capacity is short, projects get shares in proportion to their weights. A project's share is its largest part of any resource of the cluster."),
     outdated.length && note(`Weights and quotas do not apply to jobs owned by older nodes: ${outdated.map(label).join(", ")}.`),
     card(null, null, table(projects, {
-      Project: ({ name }) => (name ? link(href("jobs", { project: name }), name) : "No project"),
+      Project: ({ name }) => (name ? link(href(`project/${name}`), name) : "No project"),
       Share: ({ share }) => meter(share, `${Math.round(100 * share)}%`),
       Weight: ({ weight }) => weight,
-      Reserved: ({ usage }) => amounts(usage),
+      Reserved: ({ usage }) => ranked(usage.cpu ?? 0, amounts(usage)),
       Quota: ({ quota }) => amounts(quota) || "none",
       "Best-effort": (project) => amounts(project.best_effort),
       "Pending tasks": ({ waiting }) => waiting,

@@ -85,14 +85,18 @@ export const resource = (url, interval = POLL_INTERVAL) => keep(url, () => new R
 /** Returns the latest response, or `undefined` before the first. */
 export const use = (url, interval) => resource(url, interval).data;
 export const useItems = (url, interval) => use(url, interval)?.items ?? [];
-/** Whether the user may change anything. The daemon decides about each request. */
-export const mayChange = () => use("/v1/access", Infinity)?.access.role !== "viewer";
+/** Like `resource`, for a view that shows the error itself. */
+export const attempt = (url, interval) => Object.assign(resource(url, interval), { isHandled: true });
+export const useAccess = () => use("/v1/access", Infinity)?.access;
+export const isAdmin = () => useAccess()?.role === "admin";
+/** Whether the user may change a project, or else anything. The daemon decides about each request. */
+export const mayChange = (project) => isAdmin() || (useAccess()?.role === "deployer" && (project === undefined || useAccess().projects?.includes(project)));
 export const useNodes = () => useItems("/v1/nodes", 1000).filter((node) => node.state !== "left");
 /** Returns the unfinished tasks of all reachable nodes, each with its `node`. */
 export const useTasks = () => useItems("/v1/residents").flatMap(({ node, tasks }) => tasks.map((task) => ({ ...task, node })));
 
 /** Returns the first error of the requests that this draw has used. */
-export const firstError = () => resources().find((it) => it.error)?.error;
+export const firstError = () => resources().find((it) => it.error && !it.isHandled)?.error;
 
 /** Repeats all polled requests now. */
 export function refresh() {
@@ -138,12 +142,36 @@ class Watcher extends EventStream {
   }
 }
 
-/** Returns the events of the last `range` milliseconds, oldest first; only those of `job` if it is given. */
+/** A followed stream does not mark the end of its history, so a second request that ends finds it. */
+class History extends EventStream {
+  constructor(filter) {
+    super(filter);
+    this.measure(filter);
+  }
+
+  async measure(filter) {
+    const { signal } = this.reading;
+    let isEmpty = true;
+    try {
+      await stream(`/v1/events?${filter()}`, { signal }, () => { isEmpty = false; });
+      this.isEmpty = isEmpty;
+      changed();
+    } catch {
+      if (!signal.aborted) setTimeout(() => this.measure(filter), POLL_INTERVAL);
+    }
+  }
+
+  get isLoading() {
+    return this.isEmpty === undefined || (!this.isEmpty && !this.events.length);
+  }
+}
+
+/** Returns the `events` of the last `range` milliseconds, oldest first, and `isLoading`. With `job`, only those of that job. */
 export function useEvents(range, job) {
-  if (document.hidden) return [];
+  if (document.hidden) return { events: [], isLoading: true };
   const filter = () => new URLSearchParams({ since_ms: Date.now() - range, ...(job && { job }) });
-  const { events } = keep(`events ${range} ${job}`, () => new EventStream(filter));
-  return events.filter((event) => event.at_ms >= Date.now() - range).sort((a, b) => a.at_ms - b.at_ms);
+  const { events, isLoading } = keep(`events ${range} ${job}`, () => new History(filter));
+  return { events: events.filter((event) => event.at_ms >= Date.now() - range).sort((a, b) => a.at_ms - b.at_ms), isLoading };
 }
 
 export function watchEvents() {

@@ -3,8 +3,8 @@
 import { taskActions } from "./actions.js";
 import { path } from "./api.js";
 import { h } from "./dom.js";
-import { count, jobLabel, join, label, span, time, times } from "./format.js";
-import { retries, slowdown, taskBadge, taskDetails, taskLevel, usageColumns } from "./job.js";
+import { bytes, count, cpuUsage, jobLabel, join, label, span, time, times } from "./format.js";
+import { retries, slowdown, taskBadge, taskDetails, taskLevel } from "./job.js";
 import { logs } from "./logs.js";
 import { href } from "./route.js";
 import { items } from "./sharing.js";
@@ -16,7 +16,6 @@ const LISTED_CANDIDATES = 24;
 
 function taskFacts(job, task) {
   const usage = useTasks().find((it) => it.task === task.id);
-  const { CPU, Memory } = usageColumns(() => usage);
   const { promise: limit } = task;
   const status = limit && (limit.broken_ms !== undefined ? `exceeded for ${span(limit.broken_ms)}` : limit.times ? "met" : "not monitored yet");
   return facts([
@@ -25,7 +24,7 @@ function taskFacts(job, task) {
     ["Items", items(task).join(", ")],
     ["Started", task.started_at_ms && time(task.started_at_ms)],
     ["Finished", task.ended_at_ms && time(task.ended_at_ms)],
-    ["Usage", join([CPU(), Memory(), slowdown(usage)])],
+    ["Usage", join([usage?.cpu_millis !== undefined && cpuUsage(usage.cpu_millis), usage?.memory !== undefined && bytes(usage.memory), slowdown(usage)])],
     ["Progress", task.progress && `${task.progress.done} units`],
     ["Slowdown limit", limit && `${times(limit.most)}: ${status}`],
     ["Restarts", join([retries(task) && `${retries(task)} after an exit`, task.moves && `${task.moves} rescheduled`])],

@@ -4,7 +4,7 @@ import { h } from "./dom.js";
 import { count, groupBy, join, label, span, time } from "./format.js";
 import { href } from "./route.js";
 import { useEvents, useItems, useNodes } from "./store.js";
-import { card, choice, heading, link, matches, moment, paged, search, toggle } from "./widgets.js";
+import { card, choice, heading, link, loading, matches, moment, paged, search, toggle } from "./widgets.js";
 
 const MINUTE = 60_000;
 /** The time ranges in minutes, each with its name and the minutes between the ticks of the axis. */
@@ -128,21 +128,22 @@ function timeline(events, partitions, range, tick) {
 }
 
 /** A paged list of events, newest first. */
-export function eventList(events) {
+export function eventList({ events, isLoading }) {
   const [shown, pager] = paged([...events].reverse());
   const line = (event) => {
     const place = event.task ? `task/${event.task}` : event.job ? `job/${event.job}` : event.subject && `node/${event.subject.id}`;
     return h("li", { key: join([event.node?.id, event.seq, event.at_ms, event.message]), class: level(event) },
       moment(event.at_ms), place ? link(href(place), event.message) : h("span", {}, event.message));
   };
-  return shown.length ? [h("ol", { class: "events body" }, shown.map(line)), pager] : h("p", { class: "empty" }, "No events.");
+  return shown.length ? [h("ol", { class: "events body" }, shown.map(line)), pager] : isLoading ? loading() : h("p", { class: "empty" }, "No events.");
 }
 
 export function eventsView(_, query) {
   const minutes = Object.hasOwn(RANGES, query.range) ? query.range : "15";
   const range = minutes * MINUTE;
   const partitions = useItems("/v1/partitions", 5000).filter((it) => (it.ended_at_ms ?? Infinity) > Date.now() - range);
-  const events = withPartitions(distinct(useEvents(range)), partitions.filter(isSplit));
+  const { events: all, isLoading } = useEvents(range);
+  const events = withPartitions(distinct(all), partitions.filter(isSplit));
   // The end of a replaced version would read as if the service had stopped.
   const replaced = new Set(events.filter((event) => event.kind === "job-updated").map((event) => event.message.split(" ").at(-1)));
   const isRoutine = (event) => level(event) !== "error" && (TASK_EVENTS.test(event.kind) || (replaced.has(event.job) && /^job-(stopped|finished)$/.test(event.kind)));
@@ -150,6 +151,6 @@ export function eventsView(_, query) {
   return [
     heading("Events", null, choice("range", "Time range", Object.entries(RANGES).map(([value, [name]]) => [value, `Last ${name}`]), "15")),
     card(null, null, timeline(events, partitions, range, RANGES[minutes][1] * MINUTE)),
-    card(null, [search(), toggle("problems", "Only problems"), toggle("routine", "Routine events")], eventList(matches(listed, (event) => event.message))),
+    card(null, [search(), toggle("problems", "Only problems"), toggle("routine", "Routine events")], eventList({ events: matches(listed, (event) => event.message), isLoading })),
   ];
 }

@@ -4,10 +4,10 @@ import { h } from "./dom.js";
 import { count, join, span } from "./format.js";
 import { href } from "./route.js";
 import { changed, resource } from "./store.js";
-import { badge, button, card, facts, heading, link, moment, note, table, withCode } from "./widgets.js";
+import { badge, button, card, duration, facts, heading, link, moment, note, ranked, table, withCode } from "./widgets.js";
 
 /** Formats a time with tenths of a second, because most recoveries take a few seconds. */
-const delay = (ms) => (ms === null ? "" : ms < 10_000 ? `${(ms / 1000).toFixed(1)}s` : span(ms));
+const delay = (ms) => ms !== null && ranked(ms, ms < 10_000 ? `${(ms / 1000).toFixed(1)}s` : span(ms));
 
 const downText = ({ down }) => join(down.map(({ job, running, wanted }) => (running ? `${job} (${wanted - running} of ${wanted})` : job)));
 
@@ -26,7 +26,7 @@ function details(loss) {
     }),
     part(loss.moves, { Moves: ({ task }) => task, From: ({ from }) => from, To: ({ to }) => to, "Ready after": (move) => delay(move.ready_ms) }),
     part(loss.preempted, { Preempted: ({ task }) => task, Node: ({ node }) => node, Cause: ({ reason }) => reason }),
-    part(loss.promoted, { Volume: ({ volume }) => volume, "Promoted on": ({ node }) => node, "Age of data": (copy) => span(copy.age_ms) }));
+    part(loss.promoted, { Volume: ({ volume }) => volume, "Promoted on": ({ node }) => node, "Age of data": (copy) => duration(copy.age_ms) }));
 }
 
 export function whatifView(_, query) {
@@ -56,7 +56,7 @@ export function whatifView(_, query) {
       Remedy: ({ remedy }) => withCode(remedy),
     }, { key: (item) => data.weaknesses.indexOf(item), isPaged: false })),
     data && card("Losses", null, table(data.losses, {
-      "What if": ({ event }) => link(href("whatif", { page: query.page, event }), event, { "aria-current": event === query.event && "true" }),
+      "What if": ({ event }) => link(href("whatif", { ...query, event }), event, { "aria-current": event === query.event && "true" }),
       Moved: ({ moves }) => String(moves.length),
       Preempted: ({ preempted }) => String(preempted.length),
       Recovery: (loss) => delay(loss.recovery_ms),

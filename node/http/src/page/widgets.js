@@ -1,16 +1,28 @@
 // The building blocks of the views.
 
 import { h } from "./dom.js";
-import { label, time } from "./format.js";
+import { ago, bytes, join, label, span, time } from "./format.js";
 import { href, route, setQuery } from "./route.js";
 
 const PAGE_SIZE = 50;
+const COLLATOR = new Intl.Collator(undefined, { numeric: true });
 
 export const link = (to, text, props) => h("a", { href: to, ...props }, text);
 export const nodeLink = (node) => node && link(href(`node/${node.id}`), label(node));
 export const button = (text, onclick, props) => h("button", { type: "button", onclick, ...props }, text);
 export const note = (...content) => h("p", { class: "note" }, content);
 export const moment = (at) => h("time", { datetime: new Date(at).toISOString() }, time(at));
+export const loading = () => h("p", { class: "empty" }, "Loading…");
+export const field = (text, props) => h("label", { class: "field" }, text, h("input", { autocomplete: "off", ...props }));
+
+/** Content that a table sorts by a number instead of its text. */
+export const ranked = (value, content) => h("data", { value }, content);
+export const since = (at) => ranked(Date.now() - at, ago(at));
+export const size = (count) => ranked(count, bytes(count));
+export const duration = (ms) => ranked(ms, span(ms));
+
+/** Warns of the nodes that are missing from a response. */
+export const unanswered = (answer) => answer?.silent?.length && h("p", { class: "callout warning" }, `No response from ${join(answer.silent.map(label))}. The list may be incomplete.`);
 
 /** A state with a symbol and a colour for its level: ok, idle, busy, warning or error. */
 export const badge = (level, text) => h("span", { class: `badge ${level}` }, text);
@@ -69,18 +81,41 @@ export function paged(items) {
     `${from + 1}–${to} of ${items.length}`, turn("Previous", page - 1), turn("Next", page + 1))];
 }
 
+/** The number or text by which a cell is sorted, or "" if it is empty. */
+function sortKey(content) {
+  if (typeof content === "number") return content;
+  if (content?.tag === "data") return content.props.value;
+  if (!content?.tag && !Array.isArray(content)) return content || "";
+  const keys = (content.children ?? content).map(sortKey);
+  return keys.find((key) => typeof key === "number") ?? keys.join("");
+}
+
+/** Sorts by the content of a column. Empty cells come last, and equal ones keep their order. */
+function sorted(items, cellOf, direction) {
+  const compare = (a, b) => (typeof a === "number" && typeof b === "number" ? a - b : COLLATOR.compare(a, b));
+  const rows = items.map((item) => [sortKey(cellOf(item)), item]);
+  return rows.sort(([a], [b]) => (a === "") - (b === "") || direction * compare(a, b)).map(([, item]) => item);
+}
+
 /**
- * A paged table. `columns` maps each heading to a function that returns an item's cell; the heading is also the cell's
- * class. `row` returns a row's attributes, and `corners` has content that replaces headings.
+ * A paged table, which the query parameter `sort` orders. `columns` maps each heading to a function that returns an item's
+ * cell; the heading is also the cell's class. `row` returns a row's attributes, and `corners` has content that replaces headings.
  */
 export function table(items, columns, { key, row, empty, corners = {}, isPaged = true }) {
-  if (!items?.length) return h("p", { class: "empty" }, items ? empty : "Loading…");
-  const [shown, pager] = isPaged ? paged(items) : [items];
+  if (!items?.length) return items ? h("p", { class: "empty" }, empty) : loading();
   const names = Object.keys(columns);
   const kind = (name) => name.toLowerCase().replaceAll(" ", "-") || "controls";
+  const { sort = "" } = route().query;
+  const by = names.find((name) => sort.replace(/^-/, "") === kind(name));
+  const isDescending = sort.startsWith("-");
+  const ordered = by ? sorted(items, columns[by], isDescending ? -1 : 1) : items;
+  const [shown, pager] = isPaged ? paged(ordered) : [ordered];
+  // A heading sorts in ascending order, then in descending order, and then restores the view's own order.
+  const head = (name) => h("th", { scope: "col", "data-column": kind(name), "aria-sort": name === by && (isDescending ? "descending" : "ascending") },
+    corners[name] ?? (name && button(name, () => setQuery({ sort: name !== by ? kind(name) : !isDescending && `-${sort}` }, true), { class: "sort" })));
   const cell = (item, name, at) => h(at ? "td" : "th", { class: kind(name), scope: !at && "row", "data-label": name }, columns[name](item));
   return [h("table", {},
-    h("thead", {}, h("tr", {}, names.map((name) => h("th", { scope: "col", "data-column": kind(name) }, corners[name] ?? name)))),
+    h("thead", {}, h("tr", {}, names.map(head))),
     h("tbody", {}, shown.map((item) => h("tr", { key: key(item), ...row?.(item) }, names.map((name, at) => cell(item, name, at)))))),
   pager];
 }

@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt as _;
+use sha2::{Digest as _, Sha256};
 use starling_api::authority::{Authority, Pending, Proof};
 use starling_api::{
     AddUser, AddedUser, Answer, ApiNode, AuditQuery, AuditRecord, Credential, CredentialKind,
@@ -36,7 +37,7 @@ impl Authority for FakeAuthority {
         let mut user = UserView::default();
         (user.name, user.kind) = ("alice".into(), CredentialKind::Token);
         (user.access.role, user.access.projects) = (self.role, vec!["shop".into()]);
-        let matches = matches!(proof, Proof::Token(secret) if secret == self.token.secret());
+        let matches = matches!(proof, Proof::TokenHash(hash) if hash[..] == Sha256::digest(self.token.secret())[..]);
         (matches && !self.is_revoked.load(Ordering::SeqCst)).then_some(user)
     }
 
@@ -141,13 +142,13 @@ async fn permitted(server: &Server, token: &str) -> Vec<String> {
     permitted
 }
 
-/// Omits the reads that show no files, values or credentials.
+/// Omits the reads that show no files, values or credentials, and the caller's own sessions.
 fn sensitive(mut routes: Vec<String>) -> Vec<String> {
     let words = [
         "/file", "/results", "/content", "/chunks", "/token", "/users", "/audit",
     ];
     routes.retain(|it| !it.starts_with("GET ") || words.iter().any(|word| it.contains(word)));
-    routes.retain(|it| it != "POST /v1/estimate");
+    routes.retain(|it| it != "POST /v1/estimate" && !it.contains("/v1/sessions"));
     routes
 }
 
@@ -159,6 +160,122 @@ async fn a_viewer_can_only_read_and_a_revoked_one_cannot() {
     assert_eq!(sensitive(routes), [""; 0]);
     authority.is_revoked.store(true, Ordering::SeqCst);
     assert_eq!(permitted(&server, &authority.token.reveal()).await, [""; 0]);
+}
+
+/// Sends a request on a new connection, and returns the connection.
+async fn send(server: &Server, route: &str, token: &str, body: &str) -> tokio::net::TcpStream {
+    let mut stream = tokio::net::TcpStream::connect(&server.tcp).await.unwrap();
+    let length = body.len();
+    let head = format!(
+        "{route} HTTP/1.0\r\nHost: attic\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}"
+    );
+    stream
+        .write_all(format!("{head}\r\n\r\n{body}").as_bytes())
+        .await
+        .unwrap();
+    stream
+}
+
+#[tokio::test]
+async fn a_session_has_its_users_role_and_ends_when_either_is_revoked() {
+    let (server, authority) = server_of(UserRole::Viewer).await;
+    let ask = async |route: &str, token: &str, body: &str| {
+        let mut answer = String::new();
+        send(&server, route, token, body)
+            .await
+            .read_to_string(&mut answer)
+            .await
+            .unwrap();
+        serde_json::from_str::<serde_json::Value>(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
+    };
+    let sign_in = async |token: &str| {
+        let answer = ask("POST /v1/sessions", token, "{}").await;
+        let text = |pointer| {
+            answer
+                .pointer(pointer)
+                .unwrap()
+                .as_str()
+                .unwrap()
+                .to_owned()
+        };
+        (
+            text("/token"),
+            format!("DELETE /v1/sessions/{}", text("/session/id")),
+        )
+    };
+    let code = async |route: &str, token: &str| ask(route, token, "{}").await["code"].take();
+    let listed = async |token: &str| {
+        ask("GET /v1/sessions", token, "").await["items"]
+            .as_array()
+            .unwrap()
+            .len()
+    };
+
+    let link = Client::tls(authority.token.clone(), None, |_| {})
+        .sign_in_link()
+        .await
+        .unwrap();
+    assert_eq!(link.address, server.tcp);
+    let link = &link.token;
+    assert_eq!(code("GET /v1/jobs", link).await, codes::FORBIDDEN);
+    let (first, end_first) = sign_in(link).await;
+    assert_eq!(code("POST /v1/sessions", link).await, codes::UNAUTHORIZED);
+    assert_eq!(code("POST /v1/sessions", &first).await, codes::FORBIDDEN);
+    assert_eq!(sensitive(permitted(&server, &first).await), [""; 0]);
+
+    let token = std::fs::read_to_string(server.directory.path().join("api.token")).unwrap();
+    let (admin, end_admin) = sign_in(token.trim()).await;
+    let (second, _) = sign_in(&authority.token.reveal()).await;
+    assert_eq!((listed(&first).await, listed(&admin).await), (2, 3));
+    assert_eq!(code(&end_admin, &first).await, codes::NOT_FOUND);
+
+    let mut events = send(&server, "GET /v1/events?follow=true", &first, "").await;
+    events.read_u8().await.unwrap();
+    assert_eq!(ask(&end_first, &admin, "").await["user"], "alice");
+    let closed = tokio::time::timeout(Duration::from_secs(30), events.read_to_end(&mut Vec::new()))
+        .await
+        .is_ok();
+    assert!(closed, "the stream of an ended session stays open");
+    assert_eq!(code("GET /v1/jobs", &first).await, codes::UNAUTHORIZED);
+
+    assert_eq!(listed(&second).await, 1);
+    authority.is_revoked.store(true, Ordering::SeqCst);
+    assert_eq!(code("GET /v1/jobs", &second).await, codes::UNAUTHORIZED);
+    assert_eq!(listed(&admin).await, 1);
+}
+
+#[tokio::test]
+async fn a_stored_session_reopens_the_listener_and_ends_with_the_nodes_token() {
+    let (directory, port) = (tempfile::tempdir().unwrap(), starling_testing::free_port());
+    let (token, session) = ("the-token-of-this-node", "starling-session_a");
+    let hash = |text: &str| Sha256::digest(text).to_vec();
+    let view = serde_json::json!({"id": "a", "user": "token:api", "client": "", "from": "", "created_at_ms": 0, "expires_at_ms": u64::MAX, "current": false});
+    let stored = serde_json::json!({"listener": format!("127.0.0.1:{port}"), "sessions": [{"hash": hash(session), "issuer": {"node": hash(token)}, "view": view}]});
+    std::fs::write(directory.path().join("sessions.json"), stored.to_string()).unwrap();
+    for (token, is_valid) in [(token, true), ("another-token-of-this-node", false)] {
+        std::fs::write(directory.path().join("api.token"), token).unwrap();
+        let config = HttpConfig {
+            data_dir: directory.path().to_owned(),
+            tcp: None,
+        };
+        let (listeners, stop) = (
+            Listeners::open(&config).await.unwrap(),
+            CancellationToken::new(),
+        );
+        let local = Client::unix(listeners.socket());
+        let serving = tokio::spawn(listeners.serve(Arc::new(FakeBackend::default()), stop.clone()));
+        local.health().await.unwrap();
+        let (addr, token) = (format!("127.0.0.1:{port}"), Some(session.to_owned()));
+        let health = Client::new(starling_api::Target::Tcp { addr, token })
+            .health()
+            .await;
+        match is_valid {
+            true => drop(health.unwrap()),
+            false => assert_eq!(refused(health).code, codes::UNAUTHORIZED),
+        }
+        stop.cancel();
+        serving.await.unwrap();
+    }
 }
 
 #[tokio::test]

@@ -116,5 +116,6 @@ async fn a_schedule_is_deployed_triggered_and_edited() {
     browser.click("header", "Schedules");
     browser.click("tbody", "Run now");
     browser.shows(".last-run", "succeeded");
-    // `close` is not called, because the refused plan is in the browser's log.
+    browser.forgive("422");
+    browser.close();
 }

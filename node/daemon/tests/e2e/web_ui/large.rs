@@ -21,14 +21,16 @@ const jobs = Array.from({ length: 5000 }, (_, at) => {
 const residents = nodes.map((node, at) => ({ node, tasks: jobs.slice(100 * at, 100 * at + 100)
   .map((job) => ({ task: `${job.id}.0`, name: job.name, state: "running", for_ms: 1000 })) }));
 const real = window.fetch;
+const released = new Promise((done) => { window.releaseEvents = done; });
 window.fetch = async (path, options) => {
+  if (path.includes("since_ms")) return released.then(() => new Response(""));
   const items = { "/v1/nodes": nodes, "/v1/jobs": jobs, "/v1/residents": residents }[path];
   return items ? new Response(JSON.stringify({ items, silent: [] })) : real(path, options);
 };
 "#;
 
 #[tokio::test]
-async fn five_thousand_jobs_are_paged_and_filtered() {
+async fn five_thousand_jobs_are_paged_sorted_and_filtered() {
     if !Browser::is_installed() {
         return;
     }
@@ -43,6 +45,25 @@ async fn five_thousand_jobs_are_paged_and_filtered() {
     eprintln!("the list appeared after {took:?}");
     browser.click(".pager", "Next");
     browser.shows(".pager", "51–100 of 5000");
+
+    // The order is that of the numbers in the names, over all pages, and it outlasts new data.
+    browser.click("thead", "Job");
+    browser.counts("[aria-sort=ascending]", 1);
+    browser.click("thead", "Job");
+    browser.counts("tbody tr:first-child[data-job=job4999]", 1);
+    browser.eval("jobs[0].name = 'job-10000'");
+    browser.counts("tbody tr:first-child[data-job=job0]", 1);
+
+    // Events are not reported as absent before their history has been read.
+    browser.click("header", "Events");
+    browser.shows(".card .empty", "Loading…");
+    browser.eval("releaseEvents()");
+    browser.shows(".card .empty", "No events.");
+    browser.eval("history.back()");
+    browser.counts("tbody tr:first-child[data-job=job0]", 1);
+
+    let kinds = "import('/page/code.js').then(({ align }) => align([...'abcxd'], [...'acyzdd']).map((it) => it[0]).join(''))";
+    assert_eq!(browser.eval(kinds), "srsraaas");
 
     browser.eval(
         "const menu = document.querySelector('[name=state]');

@@ -6,8 +6,7 @@ use super::{open, picture};
 use crate::browser::Browser;
 use crate::world::{EXE, World};
 
-const HOME: &str = r#"
-project = "home"
+pub(super) const HOME: &str = r#"project = "home"
 [[job]]
 name = "web"
 count = 3
@@ -26,7 +25,7 @@ schedule = "30 3 * * *"
 command = ["true"]
 "#;
 
-const MEDIA: &str = r#"
+pub(super) const MEDIA: &str = r#"
 project = "media"
 [[job]]
 name = "photos"
@@ -41,6 +40,30 @@ restart = "always"
 command = ["sh", "-c", "echo starting; echo cannot open index.db >&2; exit 1"]
 "#;
 
+/// It has no path of the machine that takes the picture.
+const MAIL: &str = r#"project = "mail"
+
+[[job]]
+name = "sender"
+count = 2
+restart = "always"
+command = ["sh", "-c", "while echo sent; do sleep 1; done"]
+
+# Every night
+[[job]]
+name = "cleanup"
+schedule = "30 3 * * *"
+command = ["true"]
+"#;
+
+/// Applies a file from the deploy view, and waits for the result.
+pub(super) fn deploy(browser: &mut Browser, text: &str, result: &str) {
+    browser.fill("textarea", &text.replace("EXE", EXE));
+    browser.click("main", "Plan");
+    browser.click("main", "Apply");
+    browser.shows("main .badge", result);
+}
+
 #[tokio::test]
 #[ignore = "`.ci/screenshots` runs it"]
 async fn the_views_of_a_small_cluster() {
@@ -50,15 +73,11 @@ async fn the_views_of_a_small_cluster() {
     let save = |browser: &mut Browser, name| browser.picture(&picture(name).unwrap());
     let world = World::of(3).await;
     let mut browser = open(&world).await;
-    let size = json!({ "width": 1280, "height": 630, "deviceScaleFactor": 1, "mobile": false });
+    let size = json!({ "width": 1280, "height": 720, "deviceScaleFactor": 1, "mobile": false });
     browser.call("Emulation.setDeviceMetricsOverride", &size);
     browser.click("header", "Deploy");
-    for (text, result) in [(HOME, "applied"), (MEDIA, "failed")] {
-        browser.fill("textarea", &text.replace("EXE", EXE));
-        browser.click("main", "Plan");
-        browser.click("main", "Apply");
-        browser.shows("main .badge", result);
-    }
+    deploy(&mut browser, HOME, "applied");
+    deploy(&mut browser, MEDIA, "failed");
     browser.click("header", "Overview");
     browser.shows(".problems", "crash-looping");
     browser.shows(".health", "healthy 3/3");
@@ -70,13 +89,12 @@ async fn the_views_of_a_small_cluster() {
     browser.counts("td.memory:not(:empty)", 2);
     save(&mut browser, "job.png");
 
+    browser.click("header", "Deploy");
+    deploy(&mut browser, MAIL, "applied");
+    browser.click("main", "Revisions");
     browser.click(".heading", "Edit");
-    browser.until("document.querySelector('textarea')?.value.includes('worker')");
-    let text = browser.eval("document.querySelector('textarea').value");
-    browser.fill(
-        "textarea",
-        &text.as_str().unwrap().replace("sleep 1", "sleep 5"),
-    );
+    browser.shows("h1", "Edit mail");
+    browser.fill("textarea", &MAIL.replace("count = 2", "count = 3"));
     browser.click("main", "Plan");
     browser.shows("td.action", "changed");
     save(&mut browser, "deploy.png");

@@ -80,7 +80,7 @@ fn rule(request: &PeerRequest) -> Rule {
         // State that every node lists.
         Peer::Jobs | Peer::Find(_) | Peer::Tasks { .. } | Peer::Known(_) => Rule::Member,
         Peer::Why(_) | Peer::WhyAt { .. } | Peer::Performance(_) | Peer::Cuts => Rule::Member,
-        Peer::Residents | Peer::Metrics | Peer::Faults => Rule::Member,
+        Peer::Residents | Peer::Metrics | Peer::UsageRecords(_) | Peer::Faults => Rule::Member,
         Peer::Projects | Peer::Snapshot | Peer::Allocations => Rule::Member,
         Peer::Volume(Volume::Use(_) | Volume::Status) => Rule::Member,
         Peer::Findings { .. } | Peer::FailedChecks | Peer::JobsOf(_) => Rule::Member,
