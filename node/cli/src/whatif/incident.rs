@@ -174,7 +174,8 @@ impl Fault {
         let mut set = |key: &str, value| table.insert(key.to_owned(), value);
         set("at", seconds(began, self.from_ms).into());
         // A pause needs an end.
-        if let Some(until) = self.until_ms.or((self.kind == Kind::Pause).then_some(now)) {
+        let forced_end = (self.kind == Kind::Pause).then_some(now);
+        if let Some(until) = self.until_ms.or(forced_end) {
             set(
                 "for",
                 seconds(self.from_ms, until.max(self.from_ms + 1)).into(),
