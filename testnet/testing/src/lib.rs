@@ -118,16 +118,6 @@ pub fn free_port() -> u16 {
     port.expect("a port is free")
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_port_is_given_out_once_although_it_is_unused() {
-        assert_ne!(free_port(), free_port());
-    }
-}
-
 /// The Markdown files in a directory and below it, sorted.
 pub fn pages(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -167,5 +157,15 @@ pub fn generated_file(name: &str, text: &str) {
             "docs/{name} is out of date; {remedy}"
         );
         std::fs::write(path, text).expect("the page can be written");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_is_given_out_once_although_it_is_unused() {
+        assert_ne!(free_port(), free_port());
     }
 }
