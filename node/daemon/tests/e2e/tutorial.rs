@@ -1,4 +1,5 @@
-//! Runs the `sh` blocks of docs/start/tutorial.md in order, on three nodes in network namespaces.
+//! Runs the `sh` blocks of docs/start/tutorial.md in order, on three nodes in network namespaces. `containers::tutorial`
+//! does the same for the Compose tutorial.
 //!
 //! A `<!-- test: ... -->` comment above a block stands for something that the reader does by hand before it. The blocks
 //! marked `skip` install the package, which the `packages` tests cover.
@@ -15,10 +16,11 @@ use tokio::process::Command;
 use crate::partitions::wires;
 use crate::world::{EXE, SOON, World, finish, start, until};
 
-const NODES: usize = 3;
-const VOLUME: &str = "counter";
+pub(crate) const NODES: usize = 3;
 /// Stands for the page's floating address in the test network.
 const ADDRESS: &str = "192.0.2.50";
+/// The configuration that both tutorials give each node.
+pub(crate) const FLAGS: [&str; 5] = ["--ingress", "--acme", "off", "--ingress-address", ADDRESS];
 const PROGRAMS: [&str; 4] = ["restic", "redis-server", "python3", "curl"];
 
 /// A block of commands, with its directive and the output that the page shows for it.
@@ -99,19 +101,61 @@ async fn wait_for_copies(world: &World) {
 }
 
 /// Cuts the power to the volume's home, and returns a node that has marked it dead.
-async fn pull_the_plug(world: &mut World, network: &TestNetwork) -> usize {
-    let name = world.client(0).volume(VOLUME).await.unwrap().node.name;
+async fn pull_the_plug(
+    world: &mut World,
+    network: &TestNetwork,
+    volume: &str,
+    end_containers: impl Fn(usize),
+) -> usize {
+    let name = world.client(0).volume(volume).await.unwrap().node.name;
     let home = (0..NODES)
         .find(|at| world.member(*at).name == name)
         .unwrap();
     // A machine without power does not close its connections.
     network.disconnect(home).unwrap();
     world.fleet.kill(home, false);
+    end_containers(home);
     let survivor = (home + 1) % NODES;
     world
         .node_when(survivor, &name, SOON, |node| node.state == NodeState::Dead)
         .await;
     survivor
+}
+
+/// Follows a page of docs/start, and returns the responses that the app gave after the power failure.
+pub(crate) async fn follow(
+    page: &str,
+    volume: &str,
+    world: &mut World,
+    network: &TestNetwork,
+    end_containers: impl Fn(usize),
+) -> Vec<String> {
+    let pages = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/start");
+    let page = fs::read_to_string(pages.join(page))
+        .unwrap()
+        .replace("192.168.1.50", ADDRESS);
+    let mut at = 0;
+    let mut failed_over = false;
+    let mut after_failover = Vec::new();
+    for step in steps(&page) {
+        match step.directive.as_deref() {
+            None => {}
+            Some("skip") => continue,
+            Some("wait for the copies") => wait_for_copies(world).await,
+            Some("pull the plug") => {
+                at = pull_the_plug(world, network, volume, &end_containers).await;
+                failed_over = true;
+            }
+            Some(other) => panic!("the tutorial has the unknown directive `{other}`"),
+        }
+        let output = shell_on(world, network, at, &step.commands).await;
+        let actual = responses(&output);
+        assert_eq!(actual, responses(&step.output), "{}", step.commands);
+        if failed_over {
+            after_failover.extend(actual.into_iter().map(str::to_owned));
+        }
+    }
+    after_failover
 }
 
 #[tokio::test]
@@ -120,37 +164,8 @@ async fn the_tutorial_app_keeps_its_data_through_a_power_failure() {
     if !has_programs(&PROGRAMS) {
         return;
     }
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/start/tutorial.md");
-    let page = fs::read_to_string(page)
-        .unwrap()
-        .replace("192.168.1.50", ADDRESS);
-    let mut world = World::on_with(
-        &network,
-        NODES,
-        &["--ingress", "--acme", "off", "--ingress-address", ADDRESS],
-    )
-    .await;
-    let mut at = 0;
-    let mut failed_over = false;
-    let mut after_failover = Vec::new();
-    for step in steps(&page) {
-        match step.directive.as_deref() {
-            None => {}
-            Some("skip") => continue,
-            Some("wait for the copies") => wait_for_copies(&world).await,
-            Some("pull the plug") => {
-                at = pull_the_plug(&mut world, &network).await;
-                failed_over = true;
-            }
-            Some(other) => panic!("the tutorial has the unknown directive `{other}`"),
-        }
-        let output = shell_on(&world, &network, at, &step.commands).await;
-        let actual = responses(&output);
-        assert_eq!(actual, responses(&step.output), "{}", step.commands);
-        if failed_over {
-            after_failover.extend(actual.into_iter().map(str::to_owned));
-        }
-    }
+    let mut world = World::on_with(&network, NODES, &FLAGS).await;
+    let after_failover = follow("tutorial.md", "counter", &mut world, &network, drop).await;
     assert_eq!(after_failover, ["visits: 3"]);
     world.end().await;
 }

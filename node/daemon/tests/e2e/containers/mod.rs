@@ -31,6 +31,7 @@ mod settings;
 mod stacks;
 mod subpaths;
 mod surviving;
+mod tutorial;
 mod updates;
 mod volume_copies;
 mod volume_export;
