@@ -232,12 +232,8 @@ mod tests {
         let mut tokens: Vec<_> = (0..=MAX_PER_USER).map(|_| begin(false)).collect();
         tokens.push(begin(true));
         sessions.find(&tokens[1]).unwrap().end();
-        let mut stored = sessions.stored();
-        Arc::get_mut(&mut stored.sessions[0])
-            .unwrap()
-            .view
-            .expires_at_ms = now_ms();
-        drop(stored);
+        let expire = |it: &mut Session| it.view.expires_at_ms = now_ms();
+        expire(Arc::get_mut(&mut sessions.stored().sessions[0]).unwrap());
         Arc::clone(&sessions).save().await.unwrap();
 
         let loaded = Sessions::load(directory.path());

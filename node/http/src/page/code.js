@@ -55,7 +55,7 @@ export function align(old, now) {
 
 /** The changed lines of a file, each with some context and its number. */
 export const difference = (before, after) => memo([before, after], () => {
-  const texts = [before, after].map((text) => text.replace(/\n$/, ""));
+  const texts = [before, after].map((text) => text.replaceAll("\r\n", "\n").replace(/\n$/, ""));
   const kinds = align(...texts.map((text) => (text ? text.split("\n") : [])));
   const [old, now] = texts.map(highlight);
   let [i, j, skipped] = [0, 0, 0];

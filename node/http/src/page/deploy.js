@@ -6,7 +6,7 @@ import { h } from "./dom.js";
 import { label } from "./format.js";
 import { href } from "./route.js";
 import { changed, draw, keep, refresh, use, useNodes } from "./store.js";
-import { checkDrift, checkLatest, rebase, useRisks, useStored } from "./stored.js";
+import { beforeApply, beforePlan, checkDrift, rebase, useRisks, useStored } from "./stored.js";
 import { badge, button, card, failure, heading, link, loading, note, table } from "./widgets.js";
 
 /** Maximum size of a file to open, in bytes. */
@@ -55,15 +55,15 @@ async function run(draft, work) {
 }
 
 const plan = (draft) => run(draft, async (body) => {
-  Object.assign(draft, { plan: undefined, progress: undefined, accepted: 0 });
-  if (draft.revision) await checkDrift(draft);
+  Object.assign(draft, { plan: undefined, progress: undefined, isAccepted: false });
+  if (draft.revision) await beforePlan(draft);
   draft.plan = await query("/v1/plan", { method: "POST", body });
 });
 
 const isDone = (draft) => draft.progress.at(-1)?.kind === "done";
 
 const apply = (draft) => run(draft, async (body) => {
-  if (draft.revision) await checkLatest(draft);
+  if (draft.revision) await beforeApply(draft);
   draft.progress = [];
   await stream("/v1/apply", { method: "POST", body }, (event) => {
     draft.progress = [...draft.progress, event].slice(-MAX_MESSAGES);
@@ -109,9 +109,9 @@ function form(draft, isOneJob) {
 function planCard(draft, risks) {
   const { project, changes, warnings, steps, quotas = [] } = draft.plan;
   const stops = steps.some((step) => step.action === "removed");
-  const isAccepted = draft.accepted >= risks.length;
+  const isAccepted = draft.isAccepted || !risks.length;
   const accept = ({ target }) => {
-    draft.accepted = target.checked ? risks.length : 0;
+    draft.isAccepted = target.checked;
     draw();
   };
   return card(project ? `Plan for project ${project}` : "Plan", null,

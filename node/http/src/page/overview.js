@@ -9,7 +9,7 @@ import { healthBadge, jobDetails, logsAddress } from "./lists.js";
 import { nodeCards } from "./node.js";
 import { href, setQuery } from "./route.js";
 import { use, useNodes, useTasks } from "./store.js";
-import { button, link, loading, note, paged, size, table } from "./widgets.js";
+import { button, link, loading, note, paged, size, table, withCode } from "./widgets.js";
 
 /** Number of problems that are listed until the user asks for all. */
 const LISTED_PROBLEMS = 4;
@@ -23,7 +23,7 @@ function problems(status, jobs, showAll) {
     const summary = job && jobs.find(({ id }) => id === job);
     const hasCrashed = ["crash-looping", "failed"].includes(summary?.health.state);
     const place = job ? `job/${job}` : node ? `node/${node}` : volume && "volumes";
-    return h("li", { class: `callout ${level}` }, place ? link(href(place), text) : h("span", {}, text),
+    return h("li", { class: `callout ${level}` }, place ? link(href(place), withCode(text)) : h("span", {}, withCode(text)),
       hasCrashed && link(logsAddress(summary), summary.health.state === "failed" ? "Logs" : "Crash log", { class: "button" }));
   };
   return shown.length && [

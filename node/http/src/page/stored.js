@@ -3,7 +3,7 @@
 
 import { path, query } from "./api.js";
 import { h } from "./dom.js";
-import { ago, join } from "./format.js";
+import { join, time } from "./format.js";
 import { useRevisions, useSource } from "./project.js";
 import { changed } from "./store.js";
 
@@ -34,28 +34,33 @@ export async function checkDrift(draft) {
   changed();
 }
 
-/** The reasons why applying a draft may change more than its edits. `seen` becomes the time of the newest revision that they cover. */
+/** The reasons why applying a draft may change more than its edits. A new revision also discards its plan. */
 export function useRisks(draft) {
   const { revision, drift } = draft;
   const latest = useRevisions(draft.request.project)?.at(-1);
-  draft.seen = Math.max(revision.at_ms, latest?.at_ms ?? 0);
+  if (!draft.isBusy && latest?.at_ms > draft.planned) draft.plan = undefined;
   return [
     drift?.length && [
       "The stored file alone does not give what is running. It may have been applied with variables, options or other files, or the jobs were changed since.",
       h("ul", {}, drift.map((text) => h("li", {}, text))),
     ],
     latest?.commit && "The file is from a repository. If the project still follows it, its next commit replaces your changes.",
-    latest?.at_ms > revision.at_ms && `${latest.author} applied revision ${latest.revision} ${ago(latest.at_ms)}. This text is based on revision ${revision.revision}, and would undo that.`,
+    latest?.at_ms > revision.at_ms && `${latest.author} applied revision ${latest.revision} at ${time(latest.at_ms)}. This text is based on revision ${revision.revision}, and would undo that.`,
   ].filter(Boolean);
 }
 
 const latestRevision = async ({ request }) => (await query(path`/v1/projects/${request.project}/history`)).items.at(-1);
 
-/** Fails if the project has a revision of which the user has not been warned. */
-export async function checkLatest(draft) {
-  const { seen } = draft;
+/** Notes the state of the project on which a plan builds. */
+export async function beforePlan(draft) {
+  draft.planned = (await latestRevision(draft)).at_ms;
+  await checkDrift(draft);
+}
+
+/** Fails if the project has got a revision since the plan. */
+export async function beforeApply(draft) {
   const latest = await latestRevision(draft);
-  if (latest.at_ms > seen) throw new Error(`${latest.author} has just applied revision ${latest.revision}, so nothing was changed.`);
+  if (latest.at_ms > draft.planned) throw new Error(`${latest.author} has just applied revision ${latest.revision}, so nothing was changed.`);
 }
 
 /** Bases further edits on the latest revision, if that has the draft's text. */

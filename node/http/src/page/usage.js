@@ -76,5 +76,5 @@ export function usageCard(url, explanation) {
       h("div", { class: "charts" }, charts.map((it) => chart(history, it, layout))),
       note(`Means over ${span(history.step_ms).replace(/ 0 min$/, "")}. ${explanation} A gap has no measurements.`,
         partial.length && ` In the shaded periods, the share of ${join(partial)} may be missing.`))
-      : h("p", { class: "empty" }, "There are no measurements in this range. Nodes take one every 30 seconds."));
+      : h("p", { class: "empty" }, "No measurements are available for this range. Nodes take one every 30 seconds."));
 }

@@ -48,7 +48,7 @@ export function whatifView(_, query) {
     note("The scheduler runs on a snapshot of the cluster, in virtual time, once for the loss of each node and zone. Nothing in the cluster changes.",
       data && [" The snapshot is from ", moment(data.taken_at_ms), "."]),
     !data && !error && card(null, null, h("p", { class: "empty", role: "status" }, "Simulating…")),
-    data?.warnings.map((text) => h("p", { class: "callout warning" }, text)),
+    data?.warnings.map((text) => h("p", { class: "callout warning" }, h("span", {}, withCode(text)))),
     unchecked.map((text) => h("p", { class: "callout warning" }, `Not checked: ${text}`)),
     points && card("Single points of failure", null, table(data.weaknesses, {
       "Loss of": ({ loss }) => loss,

@@ -110,11 +110,13 @@ async fn a_user_signs_in_edits_a_file_of_containers_rolls_back_and_searches_the_
     let is_saved = || std::fs::read_to_string(&saved).is_ok_and(|it| it.lines().count() == 3001);
     until_true("the whole log is saved", SOON, is_saved).await;
 
+    let sessions = || std::fs::read_to_string(world.member(0).dir.join("sessions.json")).unwrap();
+    let listener = page.split('/').nth(2).unwrap();
+    assert!(sessions().contains(listener) && sessions().contains("token:api"));
     browser.click("header", "token:api");
     browser.click("main", "Sign out");
     browser.shows("h1", "Sign in");
-    let sessions = std::fs::read_to_string(world.member(0).dir.join("sessions.json")).unwrap();
-    assert!(!sessions.contains("token:api"), "{sessions}");
+    assert!(!sessions().contains("token:api"));
     browser.forgive("401");
     browser.close();
     world.cli(0, &["down", "shop"]).await.ok();

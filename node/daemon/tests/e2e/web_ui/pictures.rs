@@ -2,8 +2,10 @@
 
 use serde_json::json;
 
+use super::usage::INGRESS;
 use super::{open, picture};
 use crate::browser::Browser;
+use crate::sharing::words;
 use crate::world::{EXE, World};
 
 pub(super) const HOME: &str = r#"project = "home"
@@ -71,9 +73,9 @@ async fn the_views_of_a_small_cluster() {
         return;
     }
     let save = |browser: &mut Browser, name| browser.picture(&picture(name).unwrap());
-    let world = World::of(3).await;
+    let world = World::with(3, &words(INGRESS)).await;
     let mut browser = open(&world).await;
-    let size = json!({ "width": 1280, "height": 720, "deviceScaleFactor": 1, "mobile": false });
+    let size = json!({ "width": 1280, "height": 670, "deviceScaleFactor": 1, "mobile": false });
     browser.call("Emulation.setDeviceMetricsOverride", &size);
     browser.click("header", "Deploy");
     deploy(&mut browser, HOME, "applied");

@@ -144,7 +144,7 @@ async fn every_view_fits_each_screen() {
     browser.shows("td.action", "changed");
     look(&mut browser, "edit-plan");
 
-    // Another user's revision blocks the plan until it is accepted.
+    // Another user's revision discards the plan, and the next one needs a confirmation.
     let other = world.root().join("home.toml");
     std::fs::write(&other, home.replace("30 3", "45 3")).unwrap();
     world
@@ -152,6 +152,9 @@ async fn every_view_fits_each_screen() {
         .await
         .ok();
     browser.shows(".callout.warning", "applied revision 2");
+    browser.counts("td.action", 0);
+    browser.click("main", "Plan");
+    browser.shows(".callout.warning li", "backup: schedule");
     browser.shows("button:disabled", "Apply");
     look(&mut browser, "edit-conflict");
     browser.click("main", "Also apply the changes that are not my edits");
