@@ -165,7 +165,7 @@ async fn the_chart_of_a_service_under_stepped_load() {
     let flags = "--ingress --ingress-http=127.0.0.1:0 --ingress-https=127.0.0.1:0 --acme=off";
     let world = World::with(3, &words(flags)).await;
     let (ingress, _) = listeners(&world, 0).await;
-    let mut browser = Browser::with(&["--window-size=1200,880", "--hide-scrollbars"]);
+    let mut browser = Browser::with(&["--window-size=1200,920", "--hide-scrollbars"]);
     browser.go(&address(&world).await);
     browser.until("document.querySelectorAll('.node').length == 3");
     let flags = "--name web --restart always --expose auto --publish web.lan --target p95=200ms --count 2..8 --cpu 0.1..0.5 --";
@@ -187,7 +187,7 @@ async fn the_chart_of_a_service_under_stepped_load() {
     }
     eprintln!("{}", world.cli(0, &["why", "web"]).await.ok());
     browser.until("document.querySelectorAll('.chart .decision:not(.key)').length > 1");
-    browser.eval("scrollTo(0, document.querySelector('.performance').offsetTop - 95)");
+    browser.eval("scrollTo(0, document.querySelector('.performance').offsetTop - 128)");
     browser.picture(&path);
     browser.close();
 }
