@@ -15,7 +15,8 @@ use crate::output;
 /// Open the web UI in a browser
 ///
 /// After the first `open`, the node serves the web UI at 127.0.0.1:4311, or at its --api address. The printed URL
-/// contains the API token: anyone who has it gets the same access as you.
+/// contains the API token: anyone who has it gets the same access as you. With a context, it signs one browser in as
+/// your user, within five minutes.
 #[derive(Args, Debug)]
 pub struct OpenArgs {
     /// Print the URL without opening a browser
@@ -32,12 +33,7 @@ pub(crate) async fn open(args: OpenArgs) -> Result<ExitCode, CliError> {
     let client = args.connect.client()?;
     let page = match client.target() {
         Target::Unix(_) => client.page().await?,
-        Target::Tcp { addr, .. } if client.is_tls() => {
-            return Err(CliError::Usage(format!(
-                "a browser cannot use this credential automatically; open https://{addr}/ and sign in with a token from \
-                 `starling user add --token`"
-            )));
-        }
+        Target::Tcp { .. } if client.is_tls() => client.sign_in_link().await?,
         Target::Tcp { addr, token } => {
             client.health().await?;
             PageView {
@@ -50,17 +46,21 @@ pub(crate) async fn open(args: OpenArgs) -> Result<ExitCode, CliError> {
         output::json(&page)?;
         return Ok(ExitCode::SUCCESS);
     }
-    output::line(&page.url())?;
+    let url = match client.is_tls() {
+        true => page.url().replacen("http", "https", 1),
+        false => page.url(),
+    };
+    output::line(&url)?;
     if args.print {
         return Ok(ExitCode::SUCCESS);
     }
-    if std::env::var_os("SSH_CONNECTION").is_some() {
+    if std::env::var_os("SSH_CONNECTION").is_some() && !client.is_tls() {
         let port = page.address.rsplit(':').next().unwrap_or_default();
         output::note(&format!(
             "To open it from your own machine, run this there: ssh -L {port}:{} THIS_MACHINE",
             page.address
         ));
-    } else if has_screen() && !browse(&page) {
+    } else if has_screen() && !browse(&url) {
         output::note("Could not start a browser; open the URL manually.");
     }
     Ok(ExitCode::SUCCESS)
@@ -73,7 +73,7 @@ fn has_screen() -> bool {
 
 /// Opens the web UI in the user's browser. Command lines are visible to all users, so the browser gets a private file
 /// that redirects to the URL.
-fn browse(page: &PageView) -> bool {
+fn browse(url: &str) -> bool {
     let Some(dir) = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from) else {
         return false;
     };
@@ -84,7 +84,6 @@ fn browse(page: &PageView) -> bool {
         .create_new(true)
         .mode(0o600)
         .open(&path);
-    let url = page.url();
     let text = format!("<!doctype html><meta http-equiv=\"refresh\" content=\"0; url={url}\">\n");
     let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
     let started = written.and_then(|()| {

@@ -345,10 +345,7 @@ async fn a_viewer_and_an_admin_use_the_web_ui_over_tls() {
     // An admin has no token, and signs in with a link that its key has requested.
     let line = add_user(&world, "alice --role admin").await;
     add_context(&world, "home", &line).await.ok();
-    let key = std::fs::read_to_string(world.root().join("laptop/starling/contexts/home"));
-    let client = Client::tls(key.unwrap().parse().unwrap(), None, |_| {});
-    let link = client.sign_in_link().await.unwrap();
-    browser.go(&format!("https://{}/#token={}", link.address, link.token));
+    browser.go(run(&world, "--context home open --print").await.ok().trim());
     browser.click("header", "Users");
     browser.shows("tbody", "alice");
     world.cli(0, &words("user rm alice")).await.ok();

@@ -188,7 +188,7 @@ fn placement(job: &mut JobRequest, node: &Node, problems: &mut Problems) {
                     match constraint(&text) {
                         Ok(Some(constraint)) => job.constraints.push(constraint),
                         Ok(None) => problems.warn(node.line, format!(
-                            "`{text}` has no effect: nodes have no roles; to choose nodes, use node.hostname or node.labels.NAME"
+                            "`{text}` has no effect: Swarm's roles have no counterpart; to choose nodes, use node.hostname or node.labels.NAME"
                         )),
                         Err(problem) => problems.refuse(node.line, problem),
                     }
