@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bollard::models::NetworkInspect;
 use futures::future::BoxFuture;
 use starling_wire::runtime::Alias;
-use starling_wire::{Container, Runtime};
+use starling_wire::{Container, Runtime, RuntimeOptions};
 
 use super::client::{RuntimeClient, StartError};
 use super::{Containers, Shared, networks};
@@ -141,6 +141,10 @@ pub(super) async fn ensure(
     networks::flatten(&mut container.runtime);
     if let Some(resolvers) = shared.resolvers.get().filter(|_| !found.is_empty()) {
         use_resolvers(&**resolvers, &mut container.runtime, found).await;
+        if container.runtime.options.dns != runtime.options.dns {
+            let machine = tokio::fs::read_to_string("/etc/resolv.conf").await;
+            allow_plain_names(&mut container.runtime.options, &machine.unwrap_or_default());
+        }
     }
     for (network, aliases) in &runtime.options.extended_aliases {
         let is_served = container
@@ -189,6 +193,37 @@ async fn use_resolvers(
         if !needs_aliases && resolvers.serves(network).await {
             aliases.clear();
         }
+    }
+}
+
+/// With the option `ndots`, Docker does not forward a name without a dot to the node's resolver. A container therefore
+/// does not inherit it from the `machine`'s resolv.conf. One that sets it finds services through a search domain.
+fn allow_plain_names(options: &mut RuntimeOptions, machine: &str) {
+    let inherited = |key: &str| {
+        let lines = machine.lines().map(str::split_whitespace);
+        let lines = lines.filter_map(|mut words| (words.next() == Some(key)).then_some(words));
+        Vec::from_iter(lines.flatten().map(str::to_owned))
+    };
+    let is_ndots = |option: &String| option.starts_with("ndots:");
+    if options.dns_options.is_empty() && inherited("options").iter().any(is_ndots) {
+        // Without any option, the runtime would copy those of the machine. This one is the default.
+        options.dns_options.push("attempts:2".to_owned());
+        options
+            .dns_options
+            .extend(inherited("options").into_iter().filter(|it| !is_ndots(it)));
+    }
+    let is_pod = options
+        .dns_search
+        .iter()
+        .any(|it| it.ends_with("cluster.local"));
+    if options.dns_options.iter().any(is_ndots) && !is_pod {
+        if options.dns_search.is_empty() {
+            options.dns_search = inherited("search");
+        }
+        options
+            .dns_search
+            .retain(|it| it != "." && it != "internal");
+        options.dns_search.insert(0, "internal".to_owned());
     }
 }
 
@@ -246,6 +281,31 @@ mod tests {
             runtime.options.dns = own.map(str::to_owned).into();
             use_resolvers(&Node, &mut runtime, Vec::new()).await;
             assert_eq!(runtime.options.dns, [forwarder, own[0], own[1]]);
+        }
+    }
+
+    #[test]
+    fn ndots_is_not_inherited_and_else_gets_a_search_domain() {
+        let machine = "search lan\noptions ndots:0 edns0\n";
+        for (own, machine, expected) in [
+            (["", ""], "options edns0", ["", ""]),
+            (["", ""], machine, ["attempts:2 edns0", ""]),
+            (["use-vc", ""], machine, ["use-vc", ""]),
+            (["ndots:2", ""], machine, ["ndots:2", "internal lan"]),
+            (
+                ["ndots:5", "cluster.local"],
+                machine,
+                ["ndots:5", "cluster.local"],
+            ),
+        ] {
+            let mut options = RuntimeOptions::default();
+            [options.dns_options, options.dns_search] =
+                own.map(|it| it.split_whitespace().map(str::to_owned).collect());
+            allow_plain_names(&mut options, machine);
+            assert_eq!(
+                [options.dns_options.join(" "), options.dns_search.join(" ")],
+                expected
+            );
         }
     }
 

@@ -258,7 +258,12 @@ async fn search_domains_port_maps_and_unready_peers_work_across_machines() {
     let mut peer = job(1, "peer", "peer.shop.svc.cluster.local", &serve("peer"));
     // Nothing listens on this port, so the task never becomes ready.
     peer["ready"] = serde_json::json!({"port": 9});
+    // With `ndots`, Docker does not forward a name without a dot.
+    let mut plain = job(0, "plain", "plain", &serve("plain"));
+    plain["engine"]["dns_search"] = serde_json::json!([]);
     for job in [
+        plain,
+        job(1, "other", "other", &serve("other")),
         job(
             0,
             "shop",
@@ -277,9 +282,12 @@ async fn search_domains_port_maps_and_unready_peers_work_across_machines() {
         let output = world
             .cli(0, &["exec", "shop", "--", "sh", "-c", script])
             .await;
-        (output.out == "shop\nzoo\nzoo\npeer\n")
+        let plain = world
+            .cli(0, &["exec", "plain", "timeout", "2", "nc", "other", "8080"])
+            .await;
+        (output.out == "shop\nzoo\nzoo\npeer\n" && plain.out == "other\n")
             .then_some(())
-            .ok_or_else(|| format!("{output:?}"))
+            .ok_or_else(|| format!("{output:?} {plain:?}"))
     })
     .await;
     world.end().await;
