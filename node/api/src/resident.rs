@@ -37,7 +37,7 @@ pub struct ResidentView {
     /// CPU usage in millicores; omitted if not measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_millis: Option<u32>,
-    /// Resident memory of the task's processes, in bytes; omitted if unknown.
+    /// Memory that the task uses, in bytes, with shared pages counted once; omitted if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<u64>,
     /// Slowdown factor caused by CPU contention, at least 1; omitted if not measured.

@@ -5,18 +5,19 @@ use std::fs;
 use starling_wire::{Epoch, TaskId};
 
 use super::MAX_PROCESSES;
+use super::group::Group;
 use crate::procfs::Tree;
 use crate::task_pids::TaskPids;
 
-/// The resident memory of each running task, in bytes, summed over its processes. Shared pages count once per process.
+/// The working set of each running task, in bytes. Pages that its processes share count once.
 pub fn task_memory(tasks: &[TaskPids]) -> Vec<(TaskId, Epoch, u64)> {
     let mut left = MAX_PROCESSES;
     let mut found = Vec::new();
     for ((task, epoch), first) in tasks.iter().flat_map(TaskPids::all) {
         let processes: Vec<u32> = Tree::of(first).take(left).collect();
         left -= processes.len();
-        let each = processes.into_iter().filter_map(resident);
-        let bytes: u64 = each.map(|(private, shared)| private + shared).sum();
+        let group = Group::of(first, std::process::id());
+        let bytes = working_set(&processes, group.as_ref().and_then(Group::working_set));
         if bytes > 0 {
             found.push((task, epoch, bytes));
         }
@@ -50,6 +51,29 @@ mod tests {
     use starling_wire::JobId;
 
     use super::*;
+
+    #[test]
+    fn the_shared_pages_of_a_task_count_once() {
+        use std::io::Read as _;
+        use std::process::{Command, Stdio};
+        // Each `cat` runs until standard input is closed.
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "cat | cat | cat | cat | cat | cat"]);
+        let mut shell = shell
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        std::io::Write::write_all(shell.stdin.as_mut().unwrap(), b"x").unwrap();
+        shell.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        let (tasks, job) = (TaskPids::default(), JobId(1));
+        tasks.begin((TaskId { job, index: 0 }, 1), shell.id());
+        let each = Tree::of(shell.id()).filter_map(resident);
+        let sum: u64 = each.map(|(private, shared)| private + shared).sum();
+        let bytes = task_memory(&[tasks])[0].2;
+        shell.wait().unwrap();
+        assert!(bytes < sum / 2, "{bytes} of {sum}");
+    }
 
     #[test]
     fn a_task_has_the_memory_of_its_processes() {

@@ -109,7 +109,7 @@ pub(super) fn tasks(page: &mut Page, residents: &[ResidentView]) {
         (
             "task_memory_bytes",
             "gauge",
-            "Resident memory of a task's processes.",
+            "Memory that a task uses, with shared pages counted once.",
             |task| task.memory.map(|bytes| bytes as f64),
         ),
         (
