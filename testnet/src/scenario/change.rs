@@ -49,7 +49,7 @@ impl Change {
             if selected.is_empty() {
                 let key = &self.key;
                 return Err(format!(
-                    "`{name}` in `{key}` is not a table of the scenario"
+                    "`{name}` in `{key}` is not a table of the scenario; a job of a project is `jobs:PROJECT/NAME`"
                 ));
             }
         }

@@ -133,7 +133,20 @@ pub(super) fn scenario(mut snapshot: Snapshot, history: &History) -> Scenario {
             .iter()
             .filter(|it| matches!(it.kind, Kind::Crash | Kind::Leave));
         let mut lost = stops.flat_map(|it| &it.nodes);
-        if was_moved || lost.any(|node| job.tasks.iter().any(|it| it.node == *node)) {
+        // The side that did not keep its instance may have no events of it.
+        let sides = history
+            .partitions
+            .iter()
+            .filter(|it| it.began_at_ms >= history.since_ms)
+            .flat_map(|it| &it.sides);
+        let mut tasks = sides.flat_map(|it| {
+            it.tasks
+                .iter()
+                .chain(it.duplicates.iter().map(|it| &it.task))
+        });
+        let was_replaced = tasks.any(|task| task.split('.').next() == Some(&job.id));
+        if was_moved || was_replaced || lost.any(|node| job.tasks.iter().any(|it| it.node == *node))
+        {
             affected.insert(label(job));
         }
         reader.rewind_volumes(job, &present, &mut snapshot.volumes);

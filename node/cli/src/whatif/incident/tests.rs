@@ -98,6 +98,16 @@ fn a_partition_begins_with_the_earlier_placement() {
 }
 
 #[test]
+fn a_task_that_a_partition_replaced_is_affected_without_its_events() {
+    let mut partition = outage(100, Some(130), &["a b", "c"], &[]);
+    partition.sides[1].tasks = vec!["d.0".to_owned()];
+    assert_eq!(
+        replay(vec![partition], Vec::new())["incident"]["affected"],
+        json!(["db"])
+    );
+}
+
+#[test]
 fn silent_nodes_fail_and_return_at_their_own_times() {
     let silent = [
         ("b", Silence::Restarted),
