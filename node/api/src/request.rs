@@ -110,7 +110,8 @@ pub struct JobRequest {
     /// Volumes and bind mounts. Containers use `SOURCE:TARGET` or `SOURCE:TARGET:ro`, where `SOURCE` is an absolute
     /// path on the node or a volume name. Processes give only the volume name and find its directory in the variable
     /// `STARLING_VOLUME_<NAME>`. A named volume is created on first use and outlives the job, and its tasks run on the
-    /// node that stores it. Options such as `copies=1,every=15m` keep copies on other nodes. In containers,
+    /// node that stores it. Options such as `copies=1,every=15m` keep copies on other nodes, and `lost_after=10m`
+    /// promotes a copy if the home is unreachable for that long. In containers,
     /// `subpath=DIR` mounts one directory of the volume, and `scope=task` makes the volume an empty directory that the
     /// containers of one task share and that is removed with the task. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

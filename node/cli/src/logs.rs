@@ -1,13 +1,13 @@
 //! `starling logs`: print task output, and follow it across restarts and rescheduling.
 
 mod in_order;
+mod project;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use starling_api::{
     ApiError, Client, ClientError, JobLogQuery, JobSummary, LogEntry, LogOptions, LogStream,
     Streamed, TaskRead, codes,
@@ -20,11 +20,10 @@ use crate::reconnect::Reconnect;
 use crate::{output, resolve, runs};
 
 pub(crate) use in_order::in_order;
+use project::{earlier_versions, print_project};
 
 /// Maximum number of tasks to follow at once.
 const MAX_FOLLOWED: u32 = 1000;
-/// Maximum number of jobs to follow at once. Each needs a connection.
-const MAX_FOLLOWED_JOBS: usize = 64;
 /// Delay before reopening a broken stream.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -33,8 +32,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A task's standard output and standard error go to the same streams of this command. With several tasks, each line
 /// starts with the task index. Discarded output is reported on standard error. For a scheduled job, prints the last
 /// run. For a job that runs once per node as NAME@NODE, NAME selects all of them. For a project, each line
-/// starts with its job's name.
-#[derive(Args, Debug)]
+/// starts with its job's name, and --follow continues with new versions and replicas.
+#[derive(Args, Clone, Debug)]
 pub struct LogsArgs {
     /// Task (JOB.INDEX), job or project
     id: String,
@@ -100,54 +99,6 @@ pub(crate) async fn logs(args: LogsArgs) -> Result<ExitCode, CliError> {
         jobs.push(client.job_summary(run).await?);
     }
     print_each(&client, &jobs, index, &args).await
-}
-
-/// The other versions of a job that ran after the time of `--since`, oldest first. `all` are newest first.
-fn earlier_versions<'a>(
-    all: &'a [JobSummary],
-    job: &JobSummary,
-    args: &LogsArgs,
-) -> Vec<&'a JobSummary> {
-    let Some(since) = args
-        .since
-        .filter(|_| !args.previous && !job.name.is_empty())
-    else {
-        return Vec::new();
-    };
-    let is_earlier = |old: &&JobSummary| {
-        (&old.project, &old.name) == (&job.project, &job.name)
-            && old.id != job.id
-            && old.health().ended_at_ms.is_none_or(|end| end >= since)
-    };
-    all.iter().rev().filter(is_earlier).collect()
-}
-
-/// Prints the output of a project's jobs, except its schedules. With `--follow`, their lines are interleaved.
-async fn print_project(
-    client: &Client,
-    all: Vec<JobSummary>,
-    args: &LogsArgs,
-) -> Result<ExitCode, CliError> {
-    let mut jobs = resolve::current(all.clone());
-    jobs.retain(|job| job.schedule.is_none() && job.count > 0);
-    if args.follow && jobs.len() > MAX_FOLLOWED_JOBS {
-        let text = format!(
-            "cannot follow more than {MAX_FOLLOWED_JOBS} jobs at once; specify one as PROJECT/NAME"
-        );
-        return Err(CliError::Usage(text));
-    }
-    let all = &all;
-    let each = stream::iter(&jobs).map(|job| async move {
-        let mut failed = false;
-        for version in earlier_versions(all, job, args).into_iter().chain([job]) {
-            failed |= noted(print(client, version, None, args, true).await)?;
-        }
-        Ok::<_, CliError>(failed)
-    });
-    let each = each.buffer_unordered(if args.follow { MAX_FOLLOWED_JOBS } else { 1 });
-    Ok(exit_code(
-        each.try_collect::<Vec<_>>().await?.contains(&true),
-    ))
 }
 
 /// Reports a refusal as a failure of one job, so that an unreachable node does not hide the output of the others.

@@ -25,7 +25,7 @@ const RECENT_JOBS: usize = 10;
 /// --since or --json, all of them are listed.
 #[derive(Args, Debug)]
 pub struct PsArgs {
-    /// List the tasks of this job, given by name or ID
+    /// List the tasks of this job, given by name or ID, or the jobs of this project
     job: Option<String>,
     /// Also list old jobs and replaced versions
     #[arg(long, short)]
@@ -169,7 +169,19 @@ pub(crate) async fn ps(args: PsArgs) -> Result<ExitCode, CliError> {
         }
         Some(id) => {
             let (job, index) = resolve::job(&client, id).await?;
-            let mut job = client.job(&job).await?;
+            let mut job = match client.job(&job).await {
+                Ok(job) => job,
+                Err(error) => {
+                    resolve::project(&client, id, error.into()).await?;
+                    let project = args.job.clone();
+                    return Box::pin(ps(PsArgs {
+                        job: None,
+                        project,
+                        ..args
+                    }))
+                    .await;
+                }
+            };
             if let Some(index) = index {
                 job.tasks = vec![resolve::task(&job, index)?.clone()];
             }

@@ -223,7 +223,13 @@ async fn wait(
                 ended?;
                 finished = true;
             }
-            shown = &mut show, if whole.is_none() => whole = Some(check_display(shown)?),
+            shown = &mut show, if whole.is_none() => {
+                // Like a program that gets SIGPIPE, the job ends when its reader does.
+                if flags.print && matches!(shown, Err(CliError::Io(_))) && client.stop_job(job).await.is_ok() {
+                    output::note(&format!("stopping job {job}, because its output cannot be written"));
+                }
+                whole = Some(check_display(shown)?);
+            }
             () = &mut interrupts => return Ok(ExitCode::from(signals::INTERRUPTED)),
         }
     }
@@ -399,10 +405,7 @@ async fn report_tasks(client: &Client, detail: &JobDetail) {
         false => crate::run::batch::items(client, &detail.spec).await,
     };
     for task in failed.iter().take(MAX_NAMED) {
-        let item = items.as_ref().and_then(|items| items.get(task.index));
-        let item =
-            item.map(|item| format!(" (`{}`)", output::plain(&starling_api::clipped(&item.text))));
-        let item = item.unwrap_or_default();
+        let item = crate::run::batch::mention(items.as_ref(), task.index);
         let reason = task.reason.as_deref().unwrap_or("unknown reason");
         let node = task.node.as_ref().map_or("-", |node| node.label());
         let (node, reason) = (output::plain(node), output::plain(reason));

@@ -61,6 +61,7 @@ health.port | pc | [#, 80]
 health.http | pcv | ["/health#"] | {"health.port": 80}
 health.interval | pcv | ["#s"] | {"health.port": 80}
 health.interval | c | ["#m"]
+health.every | pcv | ["#s"] | {"health.port": 80}
 health.timeout | pcv | ["#s"] | {"health.port": 80}
 health.retries | pcv | [#] | {"health.port": 80}
 health.start_period | pcv | ["#s"] | {"health.port": 80}
@@ -146,6 +147,7 @@ time_zone | pcv | ["Europe/Berlin"] | {"schedule": "0 3 * * *", "time_zone": "UT
 overlap | pcv | ["allow", "replace"] | {"schedule": "0 3 * * *"}
 late | pcv | ["#m"] | {"schedule": "0 3 * * *"}
 on | pcv | ["each-node"] | {"schedule": "0 3 * * *"}
+on | pcv | ["node#"]
 on | pcv | ["each-node"] | {"restart": "always", "name": "agent"}
 after | pcv | [["db#"], ["db#:healthy"], ["db#:succeeded"]]
 after_jobs | pcv | [{"db": "#000000000000"}] | {"after": ["db:succeeded"]}
@@ -154,6 +156,7 @@ ready.command | pc | [["check", "#"]]
 ready.port | pc | [#, 80]
 ready.http | pcv | ["/ready#"] | {"ready.port": 80}
 ready.every | pcv | ["#ms"] | {"ready.port": 80}
+ready.interval | pcv | ["#ms"] | {"ready.port": 80}
 ready.timeout | pcv | ["#ms"] | {"ready.port": 80}
 init_steps | pc | [[{"name": "a", "command": ["x", "#"], "env": {"A": "b"}, "dir": "/a"}]]
 init_steps | c | [[{"name": "a", "image": "b", "cpu": #, "secrets": ["a#"], "volumes": ["only:/a:copies=1,every=#m"], "files": [{"hash": "HASH", "size": #, "dest": "/a"}]}]]

@@ -5,9 +5,11 @@ use futures::{StreamExt as _, stream};
 use starling_api::{Client, ClientError, LogEntry};
 use starling_units::Backoff;
 
-use super::{Reading, noted};
-use crate::error::CliError;
+use super::Reading;
+use crate::error::{CliError, describe};
+use crate::output;
 use crate::reconnect::Reconnect;
+use crate::run::batch;
 
 /// Number of tasks whose output is held in memory. The nodes limit the output of each.
 const AHEAD: usize = 8;
@@ -16,21 +18,49 @@ const POLL_INTERVAL: Backoff = Backoff::millis(10, 500);
 /// Prints the output of a job's tasks as they finish. Returns false if some output was lost.
 pub(crate) async fn in_order(client: &Client, job: &str, count: u32) -> Result<bool, CliError> {
     let tasks = stream::iter(0..count)
-        .map(|index| async move { (index, output(client, job, index).await) });
-    let (mut tasks, mut is_whole) = (tasks.buffered(AHEAD), true);
+        .map(|index| async move { (index, final_output(client, job, index).await) });
+    let (mut tasks, mut incomplete) = (tasks.buffered(AHEAD), Vec::new());
     while let Some((index, entries)) = tasks.next().await {
         let mut reading = Reading::of_task(client, job, index);
-        let printed = entries.map_err(CliError::from).and_then(|entries| {
-            entries.iter().try_for_each(|entry| reading.take(entry))?;
-            Ok(reading.outcome.lost)
-        });
-        is_whole &= !noted(printed)?;
+        let entries = entries.map_err(CliError::from);
+        let problem =
+            match entries.and_then(|all| all.iter().try_for_each(|entry| reading.take(entry))) {
+                Ok(()) => reading
+                    .outcome
+                    .lost
+                    .then(|| "some was discarded".to_owned()),
+                Err(CliError::Client(ClientError::Refused(error))) => Some(describe(&error)),
+                Err(error) => return Err(error),
+            };
+        incomplete.extend(problem.map(|problem| (index, problem)));
     }
-    Ok(is_whole)
+    if !incomplete.is_empty() {
+        report(client, job, &incomplete).await;
+    }
+    Ok(incomplete.is_empty())
+}
+
+/// Names the tasks whose output is incomplete, with their items.
+async fn report(client: &Client, job: &str, incomplete: &[(u32, String)]) {
+    let items = match client.job_without_tasks(job).await {
+        Ok(detail) => batch::items(client, &detail.spec).await,
+        Err(_) => None,
+    };
+    for (index, problem) in incomplete {
+        let item = batch::mention(items.as_ref(), *index);
+        output::note(&format!(
+            "the output of task {job}.{index}{item} is incomplete: {problem}"
+        ));
+    }
+    output::note("`starling logs TASK` prints the output of a task whose node has returned");
 }
 
 /// Waits for a task to finish, and returns its output. A restart of the daemon repeats the read.
-async fn output(client: &Client, job: &str, index: u32) -> Result<Vec<LogEntry>, ClientError> {
+async fn final_output(
+    client: &Client,
+    job: &str,
+    index: u32,
+) -> Result<Vec<LogEntry>, ClientError> {
     let (mut pause, mut reconnect) = (POLL_INTERVAL.first, Reconnect::default());
     loop {
         match output_if_finished(client, job, index).await {

@@ -100,3 +100,10 @@ pub(crate) async fn items(client: &Client, job: &JobRequest) -> Option<ItemList>
     });
     items.ok()
 }
+
+/// A task's item in parentheses, for a message. Empty if it has none.
+pub(crate) fn mention(items: Option<&ItemList>, index: u32) -> String {
+    let item = items.and_then(|items| items.get(index));
+    let item = item.map(|item| output::plain(&starling_api::clipped(&item.text)));
+    item.map_or_else(String::new, |text| format!(" (`{text}`)"))
+}

@@ -47,16 +47,23 @@ fn job_keys() -> impl Iterator<Item = Key> {
     })
 }
 
-/// The keys with this name, or else those whose last part it is.
+/// The keys with this name, or else those whose last part it is, or else those whose description has it as an option.
 fn find(all: &[Key], word: &str) -> Result<Vec<Key>, CliError> {
     let name = word.trim_start_matches('-').replace('-', "_");
+    let option = format!("{name}=");
+    let has_option = |key: &&Key| {
+        key.description
+            .split(['`', ','])
+            .any(|it| it.starts_with(&option))
+    };
     let with = |test: &dyn Fn(&str) -> bool| {
         Vec::from_iter(all.iter().filter(|key| test(&key.name)).cloned())
     };
     let found = [
         with(&|it| it == name),
         with(&|it| it.rsplit('.').next() == Some(&name)),
-        with(&|it| synonym(&name) == Some(it)),
+        with(&|it| synonym(&name).or_else(|| name.strip_prefix("x_")) == Some(it)),
+        all.iter().filter(has_option).cloned().collect(),
     ];
     found
         .into_iter()
@@ -67,7 +74,7 @@ fn find(all: &[Key], word: &str) -> Result<Vec<Key>, CliError> {
                 None => "`starling explain` lists all keys".to_owned(),
             };
             CliError::Usage(format!(
-                "there is no key `{}`; {remedy}",
+                "there is no key `{}`; {remedy}\n  the keys of Compose files are in `starling docs reference/compose`",
                 plain(&clipped(word))
             ))
         })
@@ -138,6 +145,8 @@ mod tests {
             ("name", &["name: job key", "configuration key"]),
             ("--no-mdns", &["no_mdns = false"]),
             ("replicas", &["count: job key"]),
+            ("x-publish", &["publish: job key"]),
+            ("lost_after", &["volumes: job key"]),
         ] {
             let text: String = find(&all, word)
                 .unwrap()

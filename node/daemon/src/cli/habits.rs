@@ -146,9 +146,21 @@ pub(super) fn advice(args: &[OsString]) -> Option<&'static str> {
         "compose" | "stack" | "deploy" => {
             "`starling apply` deploys a Compose file, and `starling down` stops it"
         }
+        "get" => "`starling ps`, `starling nodes` and `starling volume ls` list objects",
+        "describe" => "`starling inspect` shows a job, a task or a node",
+        "delete" | "kill" => "`starling stop` stops a job, and `starling down` a project",
+        "cordon" | "uncordon" => {
+            "`starling drain` stops placing tasks on a node, and `starling undrain` resumes"
+        }
+        "rollout" => {
+            "see `starling history`, `starling rollback`, `starling restart` and `starling promote`"
+        }
+        "stats" => "`starling top` shows the usage of tasks",
+        "info" => "`starling status` summarises the cluster",
         "pull" => "`starling apply --pull` deploys newer images",
         "run" if has(&["--replicas"]) => "the number of replicas is --count",
         "logs" if has(&["--project"]) => "`starling logs PROJECT` prints the output of a project",
+        _ if has(&["-o", "--format", "-q"]) => "for scripts, use --json",
         _ => return None,
     })
 }

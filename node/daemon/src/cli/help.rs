@@ -165,15 +165,22 @@ pub(super) fn short(path: &[&Command]) -> String {
 
     let is_shown = |arg: &&Arg| !arg.is_hide_set() && arg.get_help_heading() != Some("Connection");
     let mut args: Vec<&Arg> = command.get_arguments().filter(is_shown).collect();
-    let is_used = |arg: &Arg| {
+    // Flags come in the order in which the examples introduce them.
+    let used = Vec::from_iter(
+        examples(&name)
+            .into_iter()
+            .flat_map(|(_, line)| line.split(' ')),
+    );
+    args.sort_by_key(|arg| {
         let flags = [
             arg.get_long().map(|it| format!("--{it}")),
             arg.get_short().map(|it| format!("-{it}")),
         ];
-        tail.split_whitespace()
-            .any(|word| flags.iter().flatten().any(|flag| flag == word))
-    };
-    args.sort_by_key(|arg| (!arg.is_positional(), !is_used(arg)));
+        let first = used
+            .iter()
+            .position(|word| flags.iter().flatten().any(|flag| flag == word));
+        (!arg.is_positional(), first.unwrap_or(usize::MAX))
+    });
     let subcommands = command.get_subcommands().filter(|it| !it.is_hide_set());
     let rows = subcommands.map(|it| row(it.get_name(), gist(&about(it)), 14));
     let rows = rows.chain(args.iter().map(|arg| {

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use starling_api::{JobDetail, NodeState};
 use starling_content::digest;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
 use crate::world::{SOON, World, finish, start, temp_dir};
@@ -88,6 +89,11 @@ async fn batch_jobs_work_in_a_pipe() {
     let failed = run("starling run --array 1-3 --print -- sh -c 'echo $0; test $0 != 2' {}").await;
     assert_eq!((&*failed.out, failed.code), ("1\n2\n3\n", 1));
 
+    let closed =
+        "starling run --name endless --array 1-500 --max-parallel 1 --print -- echo {} | head -n 1";
+    assert_eq!(run(closed).await.ok(), "1\n");
+    assert!(world.over(0, "endless").await.summary.stopped > 0);
+
     let nothing = "mkdir p; touch p/a.jpg p/b.png; starling run --each-file 'p/*.{jpg,png}' --collect '*.gz' -- gzip {}";
     let nothing = run(nothing).await;
     assert!(
@@ -151,12 +157,31 @@ async fn commands_take_a_project_or_several_jobs() {
             .fails(1)
             .contains("starling down shop")
     );
+    assert_eq!(lines("starling ps shop").await.len(), 3);
+
+    let mut following = script(&world, 0, dir.path(), "exec starling logs -f shop");
+    let mut followed = BufReader::new(following.stdout.take().unwrap()).lines();
+    let mut next = async || {
+        tokio::time::timeout(SOON, followed.next_line())
+            .await
+            .unwrap()
+            .unwrap()
+    };
+    assert!(next().await.is_some() && next().await.is_some());
+    let version = run("starling restart web").await.ok();
+    assert_eq!(
+        next().await.unwrap(),
+        format!("web.0 | web {}", version.trim())
+    );
+    run("starling scale db 2").await.ok();
+    assert!(next().await.unwrap().starts_with("db.1 | db "));
     let stopped = run("starling stop db none web").await;
     assert_eq!(
         (stopped.out.lines().count(), stopped.code),
         (2, 1),
         "{stopped:?}"
     );
+    assert_eq!(next().await, None);
     world.end().await;
 }
 

@@ -173,7 +173,7 @@ export function logs(job, index, canChoose) {
     canChoose && choice("task", "Task", [["", "All tasks"], ...options()]),
     toggle("previous", "Previous attempt"), toggle("timestamps", "Timestamps"),
     button("Reload", () => { reloads += 1; draw(); }),
-    button("Download", () => download(address(index ?? ""), nameOf, index ? nameOf(index) : jobLabel(job))),
+    button(find ? "Download all" : "Download", () => download(address(index ?? ""), nameOf, index ? nameOf(index) : jobLabel(job))),
     !index && !find && job.tasks.length > MAX_TASKS && note(`Showing ${MAX_TASKS} of ${job.tasks.length} tasks, failed ones first.`),
   ], h("div", { class: timestamps ? "log timed" : "log" }, log.element));
 }

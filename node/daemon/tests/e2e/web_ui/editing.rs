@@ -106,7 +106,7 @@ async fn a_user_signs_in_edits_a_file_of_containers_rolls_back_and_searches_the_
         "Page.setDownloadBehavior",
         &json!({ "behavior": "allow", "downloadPath": world.root() }),
     );
-    browser.click("main", "Download");
+    browser.click("main", "Download all");
     let is_saved = || std::fs::read_to_string(&saved).is_ok_and(|it| it.lines().count() == 3001);
     until_true("the whole log is saved", SOON, is_saved).await;
 

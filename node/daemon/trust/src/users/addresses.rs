@@ -97,7 +97,9 @@ pub(super) fn warning(nodes: &[ApiNode], is_token: bool) -> Result<Option<String
         return Err(refusal.with_remedy(remedy));
     }
     let is_local = nodes.iter().flat_map(|node| &node.addresses).all(is_local);
-    Ok(is_local.then(|| format!("no admin node serves the API to other machines; {remedy}")))
+    let problem =
+        "no admin node serves the API to other machines, so the credential works only on a node";
+    Ok(is_local.then(|| format!("{problem}; to change that, {remedy}")))
 }
 
 /// The last known addresses of the admin nodes.
