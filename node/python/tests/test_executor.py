@@ -3,6 +3,7 @@ import subprocess
 import sys
 import threading
 import time
+import weakref
 from concurrent.futures import BrokenExecutor, wait
 
 import cloudpickle
@@ -35,6 +36,10 @@ def test_results_of_small_and_large_calls(client):
     data = os.urandom(1 << 20)
     with starling.Executor(client=client, files={"helper.py": b"VALUE = 7"}, env={"A": "b"}) as executor:
         assert list(executor.map(pow, range(7), [2] * 9, chunksize=3)) == [n * n for n in range(7)]
+        results = executor.map(set, ["a", "b"])
+        first = weakref.ref(next(results))
+        assert first() is None, "map keeps a result alive"
+        assert list(results) == [{"b"}]
         assert executor.submit(lambda data: data[::-1], data=data).result() == data[::-1]
         assert executor.submit(lambda: (__import__("helper").VALUE, os.environ["A"])).result() == (7, "b")
         job = client.job(executor.job)

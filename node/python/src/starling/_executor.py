@@ -163,7 +163,7 @@ class Executor(concurrent.futures.Executor):
         items = zip(*iterables, strict=False)
         chunks = iter(lambda: list(itertools.islice(items, chunksize)), [])
         results = super().map(lambda chunk: [fn(*args) for args in chunk], chunks, timeout=timeout, **options)
-        return (result for chunk in results for result in chunk)
+        return _unchunk(results)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Refuses new calls, and stops the job after the last one. Ctrl-C during the wait stops the running calls."""
@@ -362,6 +362,14 @@ class Executor(concurrent.futures.Executor):
         if _run_call.RESULT_FILE not in files:
             return _fail(call, TaskFailedError(f"the call returned no result: {describe_exit(self._client, task)}"))
         return _deliver(call, task, files[_run_call.RESULT_FILE])
+
+
+def _unchunk(chunks: Iterable[list[T]]) -> Iterator[T]:
+    """Empties each chunk, because its future still refers to it, and would keep the yielded results alive."""
+    for chunk in chunks:
+        chunk.reverse()
+        while chunk:
+            yield chunk.pop()
 
 
 def _deliver(call: _Call, task: Task, result: bytes) -> None:
