@@ -122,6 +122,8 @@ fn git_daemon(directory: &Path, port: u16, network: Option<PathBuf>) -> Child {
     let programs = Repository(directory.to_owned()).git("--exec-path");
     command.arg(format!("{programs}/git-daemon")).args([
         "--export-all",
+        // A test restarts the server while its closed connections linger.
+        "--reuseaddr",
         "--listen=127.0.0.1",
         &format!("--port={port}"),
     ]);
