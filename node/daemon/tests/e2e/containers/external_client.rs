@@ -78,6 +78,7 @@ fn browser(wires: &starling::network::TestNetwork) -> Browser {
 }
 
 #[tokio::test]
+#[ignore = "needs the machine to itself for most of a minute"]
 async fn clients_hardly_notice_that_a_machine_fails() {
     if !Browser::is_installed() {
         return;

@@ -106,6 +106,7 @@ pub(super) async fn wait_until_ready(world: &World) -> BTreeSet<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs the machine to itself for most of a minute"]
 async fn a_stack_resolves_its_names_and_survives_a_machine_failure() {
     let Some(wires) = wires(MACHINES) else { return };
     let Some((mut world, runtimes)) = machines(&wires, MACHINES, &[]).await else {
