@@ -64,9 +64,11 @@ pub use counters::Counters;
 pub use observations::{CellReport, Observations as Table, Summary};
 pub use output::{Output, Seed};
 pub use sites::{SITE_LABEL, is_public};
-pub use timeouts::{
-    FAILURE_TIMEOUT_LABEL, LINK_LABEL, MAX_FAILURE_TIMEOUT, METERED, WIRELESS, is_metered,
+#[doc(inline)]
+pub use starling_types::link::{
+    FAILURE_TIMEOUT_LABEL, LINK_LABEL, MAX_FAILURE_TIMEOUT, METERED, WIRELESS,
 };
+pub use timeouts::is_metered;
 pub use view::{Member, MemberState};
 
 #[allow(deprecated)]

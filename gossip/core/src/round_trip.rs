@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use starling_types::Time;
+use starling_types::link::NEAR;
 use starling_units::Backoff;
 
-/// A link is near if one round trip has taken less than this. A busy process only lengthens round trips.
-const NEAR: Duration = Duration::from_millis(5);
 /// Number of slower round trips after which a link is far.
 const FAR_SAMPLES: u32 = 3;
 /// The interval after the first sample of a link. It doubles with each sample.

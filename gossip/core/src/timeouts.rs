@@ -5,29 +5,15 @@
 use std::time::Duration;
 
 use starling_types::gossip::GossipMessage;
+use starling_types::link::{LINK_LABEL, METERED, failure_timeout};
 use starling_types::{NodeId, NodeStatic, Time};
 
 use crate::round_trip::RoundTrip;
 use crate::timers::Timer;
 use crate::{Gossip, Output};
 
-/// The label of a node whose network connection is [`WIRELESS`] or [`METERED`].
-pub const LINK_LABEL: &str = "link-type";
-/// A connection that may stall although its round trips are short.
-pub const WIRELESS: &str = "wireless";
-/// A connection whose traffic is paid for.
-pub const METERED: &str = "metered";
-/// The label with the seconds of silence after which a node is dead. It replaces the timeout that its links would get.
-pub const FAILURE_TIMEOUT_LABEL: &str = "failure-timeout";
-
-/// The silence after which a node is dead, on a far link and on a metered one. It is pinged after a third of that.
-const FAR_TIMEOUT: Duration = Duration::from_secs(15);
-const METERED_TIMEOUT: Duration = Duration::from_secs(60);
+/// A node behind a far link is pinged after this fraction of its timeout.
 const PINGS_PER_TIMEOUT: u32 = 3;
-/// False deaths lengthen a timeout up to this.
-const MAX_TIMEOUT: Duration = Duration::from_secs(60);
-/// The greatest value of [`FAILURE_TIMEOUT_LABEL`] that is honoured.
-pub const MAX_FAILURE_TIMEOUT: Duration = Duration::from_secs(600);
 /// A node that suspects all its peers waits this much longer, because its own link has probably failed.
 const ISOLATION_DELAY: Duration = Duration::from_secs(10);
 /// Minimum interval between the pings of a suspect on a far link, where they would pile up during a stall.
@@ -44,19 +30,6 @@ pub fn is_metered(fixed: &NodeStatic) -> bool {
     fixed.labels.get(LINK_LABEL).is_some_and(|it| it == METERED)
 }
 
-fn stated_timeout(fixed: &NodeStatic) -> Option<Duration> {
-    let seconds = fixed.labels.get(FAILURE_TIMEOUT_LABEL)?.parse().ok()?;
-    Some(Duration::from_secs(seconds).min(MAX_FAILURE_TIMEOUT))
-}
-
-fn implied_timeout(fixed: &NodeStatic) -> Option<Duration> {
-    match fixed.labels.get(LINK_LABEL)?.as_str() {
-        METERED => Some(METERED_TIMEOUT),
-        WIRELESS => Some(FAR_TIMEOUT),
-        _ => None,
-    }
-}
-
 impl Gossip {
     /// Whether a member, which may be this node, is known to have a metered link.
     pub fn is_metered(&self, node: &NodeId) -> bool {
@@ -67,14 +40,11 @@ impl Gossip {
     /// The silence after which a member is marked dead. `None` on a wired LAN, where that takes about two seconds.
     pub fn failure_timeout(&self, node: &NodeId) -> Option<Duration> {
         let theirs = self.view.get(node).and_then(|entry| self.fixed_of(entry));
-        let ends = || theirs.into_iter().chain([&self.own.fixed]);
-        ends().filter_map(stated_timeout).max().or_else(|| {
-            let link = self.links.round_trip(node);
-            let measured = link.is_some_and(RoundTrip::is_far).then_some(FAR_TIMEOUT);
-            let timeout = ends().filter_map(implied_timeout).max().or(measured)?;
-            let factor = link.map_or(1, |link| link.timeout_factor(self.now));
-            Some(MAX_TIMEOUT.min(timeout * factor))
-        })
+        let ends = [theirs.unwrap_or(&self.own.fixed), &self.own.fixed];
+        let link = self.links.round_trip(node);
+        let factor = link.map_or(1, |link| link.timeout_factor(self.now));
+        let is_far = link.is_some_and(RoundTrip::is_far);
+        failure_timeout(ends.map(|it| &it.labels), is_far, factor)
     }
 
     /// The time that a reply may need over the slowest far link; zero on a LAN. Timeouts for replies should add it.

@@ -7,6 +7,8 @@
 pub mod codec;
 pub mod gossip;
 pub mod ids;
+#[doc(hidden)]
+pub mod link;
 pub mod newer;
 pub mod observation;
 pub mod pairs;

@@ -4,12 +4,14 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::Serialize;
 use starling_api::text::qualified;
 use starling_api::whatif::{Snapshot, SnapshotCopy, SnapshotJob, SnapshotTask, SnapshotVolume};
 use starling_api::{Event, EventKind, NodeRef, PartitionView, Silence};
 use starling_request::spec_from_request;
+use starling_types::link;
 
 /// The events that a scenario is built from.
 pub(super) const KINDS: [EventKind; 11] = [
@@ -26,7 +28,7 @@ pub(super) const KINDS: [EventKind; 11] = [
     EventKind::TaskEnded,
 ];
 
-/// The history has the time at which a node was marked dead. Its fault is assumed to have begun this much earlier.
+/// The time from a fault on a wired LAN until its node is marked dead, which is the time that the history has.
 const DETECTION_MS: u64 = 1_500;
 /// The scenario begins this long before the first fault.
 const LEAD_MS: u64 = 10_000;
@@ -37,7 +39,7 @@ const MIN_DEADLINE_MS: u64 = 60_000;
 /// For this time after its return, a node reports departures that it has missed.
 const CATCH_UP_MS: u64 = 10_000;
 
-/// What the cluster remembers since a time. The events are in time order.
+/// The recorded outages and events since a time. The events are in time order.
 pub(super) struct History {
     pub(super) since_ms: u64,
     pub(super) partitions: Vec<PartitionView>,
@@ -108,7 +110,7 @@ pub(super) fn scenario(mut snapshot: Snapshot, history: &History) -> Scenario {
         names: names.collect(),
         notes: Vec::new(),
     };
-    let mut faults = reader.outages();
+    let mut faults = reader.outages(&snapshot);
     faults.extend(reader.drains());
     reader.add_departures(&mut faults);
     faults.sort_by_key(|fault| fault.from_ms);
@@ -167,6 +169,29 @@ pub(super) fn scenario(mut snapshot: Snapshot, history: &History) -> Scenario {
         fault: tables(faults),
         drain: tables(drains),
     }
+}
+
+/// The time until the first observer marks one of the `lost` nodes dead.
+fn detection_ms(
+    snapshot: &Snapshot,
+    lost: &[String],
+    is_observer: impl Fn(&String) -> bool,
+) -> u64 {
+    let links = snapshot.links.iter().filter_map(|it| {
+        let time = Duration::try_from_secs_f64(it.rtt_ms? / 1e3).ok()?;
+        Some([((&it.from, &it.to), time), ((&it.to, &it.from), time)])
+    });
+    let round_trips: BTreeMap<_, _> = links.flatten().collect();
+    let observers = || snapshot.nodes.iter().filter(|it| is_observer(&it.name));
+    let lost = snapshot.nodes.iter().filter(|it| lost.contains(&it.name));
+    let pairs = lost.flat_map(|node| observers().map(move |observer| (node, observer)));
+    let timeouts = pairs.map(|(a, b)| {
+        let round_trip = round_trips.get(&(&a.name, &b.name));
+        let is_far = round_trip.is_some_and(|it| *it >= link::NEAR);
+        link::failure_timeout([&a.labels, &b.labels], is_far, 1)
+    });
+    let shortest = timeouts.min().flatten();
+    shortest.map_or(DETECTION_MS, |it| it.as_secs() * 1_000)
 }
 
 fn label(job: &SnapshotJob) -> String {
@@ -248,7 +273,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Partitions, and the nodes that were unreachable without noticing one.
-    fn outages(&mut self) -> Vec<Fault> {
+    fn outages(&mut self, snapshot: &Snapshot) -> Vec<Fault> {
         let (history, mut faults) = (self.history, Vec::new());
         for partition in &history.partitions {
             let (began, ended) = (partition.began_at_ms, partition.ended_at_ms);
@@ -280,10 +305,11 @@ impl<'a> Reader<'a> {
                 let nodes = Vec::from_iter(side.nodes.iter().filter_map(|it| self.name(it)));
                 let others = sides.concat();
                 if !nodes.is_empty() && !others.is_empty() {
+                    let delay = detection_ms(snapshot, &nodes, |it| others.contains(it));
                     faults.push(Fault {
                         kind: Kind::Cut(others),
                         nodes: nodes.clone(),
-                        from_ms: began.saturating_sub(DETECTION_MS),
+                        from_ms: began.saturating_sub(delay),
                         until_ms: ended,
                     });
                 }
@@ -317,10 +343,12 @@ impl<'a> Reader<'a> {
                 let dead = dead
                     .filter(|at| ended.is_none_or(|end| *at < end))
                     .unwrap_or(began);
+                let nodes = vec![name];
+                let delay = detection_ms(snapshot, &nodes, |it| !nodes.contains(it));
                 faults.push(Fault {
                     kind,
-                    nodes: vec![name],
-                    from_ms: dead.saturating_sub(DETECTION_MS),
+                    nodes,
+                    from_ms: dead.saturating_sub(delay),
                     until_ms: self
                         .first(EventKind::NodeAlive, &silent.node, dead + 1)
                         .or(ended),

@@ -72,6 +72,38 @@ fn replay(partitions: Vec<PartitionView>, events: Vec<Event>) -> Value {
 }
 
 #[test]
+fn an_outage_begins_one_failure_timeout_before_its_detection() {
+    let far = |from| json!({"from": from, "to": "c", "route": "direct", "rtt_ms": 40.0});
+    let cases = [
+        (json!({}), json!([]), "31.500s"),
+        (json!({"failure-timeout": "20"}), json!([]), "50.000s"),
+        (json!({"link-type": "metered"}), json!([]), "90.000s"),
+        (json!({}), json!([far("a"), far("b")]), "45.000s"),
+        // `b` notices first.
+        (json!({}), json!([far("a")]), "31.500s"),
+    ];
+    for (labels, links, length) in cases {
+        let nodes = [("a", json!({})), ("b", json!({})), ("c", labels)]
+            .map(|(name, labels)| json!({"name": name, "id": node(name).id, "labels": labels}));
+        let snapshot =
+            json!({"format": 1, "taken_at_ms": 1_000_000, "nodes": nodes, "links": links});
+        let history = History {
+            since_ms: 50_000,
+            partitions: vec![
+                outage(200, Some(230), &["a b", "c"], &[]),
+                outage(400, Some(430), &["a b"], &[("c", Silence::Restarted)]),
+            ],
+            events: Vec::new(),
+        };
+        let found = json!(scenario(
+            serde_json::from_value(snapshot).unwrap(),
+            &history
+        ));
+        assert_eq!([0, 1].map(|at| &found["fault"][at]["for"]), [length; 2]);
+    }
+}
+
+#[test]
 fn a_partition_begins_with_the_earlier_placement() {
     let events = vec![
         event(60, TaskDisplaced, "b", "w.0"),
