@@ -1,5 +1,8 @@
 //! Labels by which nodes announce a role or a condition.
 
+use starling_placement::Capability;
+use starling_placement::subnet::SUBNETS_LABEL;
+
 /// The label of nodes that send notifications.
 pub const NOTIFY: &str = "notify";
 /// The label of a node whose containers can resolve the names of containers on other nodes.
@@ -27,6 +30,38 @@ pub const INGRESS_GRANT: &str = "ingress";
 #[doc(hidden)]
 pub const INGRESS_LISTENERS: &str = "ingress-listeners";
 
+/// The label of an admin node that has the program `git`, while a project follows a repository.
+#[doc(hidden)]
+pub const FOLLOWS: &str = "follows-repositories";
+/// The label with a node's state in an upgrade, after the beginning of the upgrade's hash.
+#[doc(hidden)]
+pub const UPGRADE: &str = "upgrade-state";
+
+/// The labels that describe the machine.
+const MACHINE: [&str; 7] = [
+    "arch",
+    "os",
+    "name",
+    "containers",
+    "vm",
+    NOTIFY,
+    CONTAINER_NAMES,
+];
+
+/// The labels that only announce a feature of the node's version.
+#[doc(hidden)]
+pub fn features() -> impl Iterator<Item = &'static str> {
+    let capabilities = Capability::ALL.iter().map(|it| it.label);
+    capabilities.chain([FOLLOWS, UPGRADE])
+}
+
+/// The labels that a healthy daemon sets itself.
+#[doc(hidden)]
+pub fn built_in() -> impl Iterator<Item = &'static str> {
+    let derived = [INGRESS, INGRESS_LISTENERS, ISOLATION, SUBNETS_LABEL];
+    features().chain(MACHINE).chain(derived)
+}
+
 /// Maximum length of a label's key and of its value, in bytes.
 const MAX_LABEL: usize = 63;
 
@@ -42,22 +77,16 @@ pub fn check(key: &str, value: &str) -> Result<(), String> {
             "the key or the value is too long (maximum {MAX_LABEL} bytes each)"
         ));
     }
-    let own = [
-        "arch",
-        "os",
-        "name",
-        "containers",
-        "vm",
-        "files",
-        "engine-options",
-        "process-volumes",
-        "volume-copies",
-        "processes",
-        "services",
-        NOTIFY,
-        CONTAINER_NAMES,
+    // The other built-in labels are valid in the configuration files of released versions.
+    let capabilities = [
+        Capability::FILES,
+        Capability::ENGINE_OPTIONS,
+        Capability::PROCESS_VOLUMES,
+        Capability::VOLUME_COPIES,
+        Capability::PROCESS_LIMITS,
+        Capability::SERVICE_NAMES,
     ];
-    if own.contains(&key) {
+    if MACHINE.contains(&key) || capabilities.iter().any(|it| it.label == key) {
         return Err(format!("the label `{key}` is reserved; choose another key"));
     }
     if key.contains(|c: char| c.is_whitespace() || c == '!') || value.contains([',', ')', '(']) {

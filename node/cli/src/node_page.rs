@@ -2,28 +2,12 @@
 
 use starling_api::NodeView;
 use starling_api::text::clock_off;
-use starling_placement::{Capability, items, subnet};
+use starling_placement::items;
 use starling_spec::labels;
 
 use crate::nodes::{containers, vms};
 use crate::output::{Page, Style};
 use crate::units;
-
-/// Whether a label only announces a feature of the node's version. `--json` has those.
-fn is_capability(key: &str) -> bool {
-    Capability::ALL.iter().any(|it| it.label == key)
-        || ["follows-repositories", "upgrade-state"].contains(&key)
-}
-
-fn is_built_in(key: &str) -> bool {
-    let derived = [
-        labels::INGRESS,
-        labels::INGRESS_LISTENERS,
-        labels::ISOLATION,
-        subnet::SUBNETS_LABEL,
-    ];
-    derived.contains(&key) || labels::check(key, "-").is_err()
-}
 
 pub(crate) fn node_page(node: &NodeView, style: Style) -> String {
     let of = |free: String, all: String| format!("{free} of {all} free");
@@ -32,7 +16,9 @@ pub(crate) fn node_page(node: &NodeView, style: Style) -> String {
             .labels
             .iter()
             .filter(|(key, _)| !key.starts_with(items::LABEL_PREFIX));
-        let all = all.filter(|(key, _)| is_built_in(key) == built_in && !is_capability(key));
+        let all = all.filter(|(key, _)| labels::built_in().any(|it| it == *key) == built_in);
+        // Only `--json` has the features.
+        let all = all.filter(|(key, _)| labels::features().all(|it| it != *key));
         Vec::from_iter(all.map(|(key, value)| format!("{key}={value}"))).join(" ")
     };
     let resources = items::published(&node.labels)

@@ -18,7 +18,6 @@ use starling_wire::{JobId, JobSpec, StaticHash, Time};
 use crate::effect::Save;
 use crate::saved;
 use crate::table::{Row, Table};
-pub use automatic::FOLLOWS_LABEL;
 pub use goal::{Goal, Progress};
 pub(crate) use rows::{BUCKETS, Key, definition_row, rank};
 pub(crate) use writes::Writer;

@@ -8,8 +8,7 @@ use starling_wire::trust::EntryHash;
 use crate::members::Members;
 use crate::versions::knows_v16;
 
-/// The label with a node's state, after the beginning of the upgrade's hash.
-pub const LABEL: &str = "upgrade-state";
+pub use starling_wire::labels::UPGRADE as LABEL;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum State {

@@ -1,6 +1,8 @@
 //! The static files of the web UI, embedded in the binary. They are served without a token, which only the UI's API
 //! requests need.
 
+use std::sync::LazyLock;
+
 use axum::Router;
 use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
@@ -81,14 +83,25 @@ const PARTS: [Part; 36] = [
     script!("widgets.js"),
 ];
 
+/// The script with the keys that the page omits from a node's labels.
+static LABELS: LazyLock<String> = LazyLock::new(|| {
+    let keys = serde_json::Value::from_iter(starling_spec::labels::built_in());
+    format!("export const BUILT_IN = new Set({keys});\n")
+});
+
+fn parts() -> impl Iterator<Item = Part> {
+    let labels = ("/page/labels.js", SCRIPT, LABELS.as_str());
+    PARTS.into_iter().chain([labels])
+}
+
 /// Whether `path` is one of the static files.
 pub(crate) fn is_part(path: &str) -> bool {
-    PARTS.iter().any(|(known, ..)| *known == path)
+    parts().any(|(known, ..)| known == path)
 }
 
 /// Returns the routes of the static files.
 pub(crate) fn routes() -> Router<App> {
-    PARTS.into_iter().fold(Router::new(), |routes, part| {
+    parts().fold(Router::new(), |routes, part| {
         routes.route(part.0, get(move || std::future::ready(answer(part))))
     })
 }

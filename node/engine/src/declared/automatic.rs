@@ -12,8 +12,6 @@ use super::{Apply, Declarations, Key, Progress, Provenance, name_of};
 use crate::table::short_hash;
 use crate::versions::knows_v16;
 
-/// The label of an admin node that has the program `git`, while a project follows a repository.
-pub const FOLLOWS_LABEL: &str = "follows-repositories";
 /// Maximum delay of a scheduled pull, in seconds.
 const MAX_PULL_DELAY: u64 = 3_600;
 
@@ -54,8 +52,12 @@ impl Declarations {
             .filter(|it| it.state.is_live() && gossip.roster().is_admin(&it.node));
         let able = admins.filter_map(|it| Some((it.node, it.fixed.filter(|it| knows_v16(it))?)));
         let rank = |node: &NodeId| short_hash(&[&node.0, project.as_bytes()].concat());
-        let first =
-            able.max_by_key(|(node, fixed)| (fixed.labels.contains_key(FOLLOWS_LABEL), rank(node)));
+        let first = able.max_by_key(|(node, fixed)| {
+            (
+                fixed.labels.contains_key(starling_wire::labels::FOLLOWS),
+                rank(node),
+            )
+        });
         first.map(|it| it.0)
     }
 

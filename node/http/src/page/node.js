@@ -6,6 +6,7 @@ import { path } from "./api.js";
 import { h } from "./dom.js";
 import { cores, groupBy, join, label, share, span, taskLabel, times } from "./format.js";
 import { slowdown, usageColumns } from "./job.js";
+import { BUILT_IN } from "./labels.js";
 import { LEVELS } from "./lists.js";
 import { href } from "./route.js";
 import { holds, resources } from "./sharing.js";
@@ -13,10 +14,6 @@ import { use, useItems, useNodes, useTasks } from "./store.js";
 import { usageCard } from "./usage.js";
 import { badge, card, choice, duration, facts, heading, link, matches, meter, nodeLink, note, search, table } from "./widgets.js";
 
-/** Built-in labels, which are omitted from the label list, as are the features with the value `supported`. */
-const BUILT_IN = new Set(["arch", "os", "name", "containers", "vm", "files", "engine-options", "processes", "process-volumes", "volume-copies", "services",
-  "container-names", "notify", "proxy-protocol", "readiness", "service-endpoints", "published-names", "ingress-listeners", "isolation", "lan-subnets",
-  "follows-repositories", "upgrade-state"]);
 const RESOURCES = [["cpu", "CPU"], ["memory", "memory"], ["io", "disk"], ["network", "network"]];
 /** Maximum number of tasks named on a card. */
 const LISTED_TASKS = 12;
@@ -89,7 +86,7 @@ export function nodeView(id) {
   const tasks = useTasks().filter((task) => task.node.id === id);
   const problems = use("/v1/status")?.problems.filter((problem) => problem.node === id);
   const pressure = RESOURCES.map(([key, name]) => node.pressure[key] > 0.02 && `${name} ${Math.round(100 * node.pressure[key])}%`);
-  const labels = Object.entries(node.labels).filter(([key, value]) => !BUILT_IN.has(key) && value !== "supported" && !key.startsWith("resource."));
+  const labels = Object.entries(node.labels).filter(([key]) => !BUILT_IN.has(key) && !key.startsWith("resource."));
   const slowed = interference(tasks);
   return [
     heading(label(node), nodeBadge(node), nodeActions(node)),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use starling_api::fleet::{DEFERRED, FollowRequest, FollowView, short_commit};
 use starling_api::{ApiError, Quantity, clipped, codes};
 use starling_engine::Engine;
-use starling_engine::declared::{Change, Declarations, FOLLOWS_LABEL, Progress};
+use starling_engine::declared::{Change, Declarations, Progress};
 use starling_http::backend::fleet::{Delegate, Tickets};
 use starling_units::Backoff;
 use starling_views::views::node_ref;
@@ -248,7 +248,9 @@ impl Cluster {
                     .follows
                     .retain(|project, _| pollers.keys().any(|it| it.project == *project));
                 let label = (!follows.is_empty() && git::is_installed()).then(|| "yes".to_owned());
-                notes.labels.insert(FOLLOWS_LABEL.to_owned(), label);
+                notes
+                    .labels
+                    .insert(starling_spec::labels::FOLLOWS.to_owned(), label);
             }
             let dirs = BTreeSet::from_iter(follows.iter().map(|it| self.checkout_dir(&it.0)));
             if known.replace(dirs.clone()).as_ref() != Some(&dirs) {

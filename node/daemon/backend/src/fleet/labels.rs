@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use starling_api::fleet::LabelChange;
 use starling_api::{ApiError, CHAOS_LABEL, NodeView, clipped, codes};
-use starling_placement::Capability;
 use starling_spec::labels;
 use starling_wire::codec;
 use starling_wire::record::MAX_STATIC;
@@ -22,21 +21,15 @@ const RESERVE: usize = 2_048;
 /// Maximum wait for the driver, which publishes labels with its next sensor reading.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The labels that the daemon sets at times, and those by which the machine's own configuration permits something.
-const RESERVED: [&str; 14] = [
+/// The conditions that the daemon reports at times, and the labels by which the machine's own configuration permits something.
+const RESERVED: [&str; 8] = [
     CHAOS_LABEL,
     NodeView::BLOCKED_PORT,
     NodeView::UNISOLATED_TASKS,
     labels::CLOCK_SYNC,
     labels::CPU_THROTTLED,
-    labels::INGRESS,
     labels::INGRESS_ADDRESS,
-    labels::INGRESS_LISTENERS,
-    labels::ISOLATION,
     labels::MEMORY_CGROUP,
-    starling_engine::declared::FOLLOWS_LABEL,
-    starling_engine::upgrade::LABEL,
-    starling_placement::subnet::SUBNETS_LABEL,
     labels::INGRESS_GRANT,
 ];
 
@@ -124,10 +117,7 @@ impl NodeService {
                 && !configured.contains_key(key)
                 && !self.handle.notes().labels.contains_key(key)
                 && !overrides.contains_key(key);
-            if is_own
-                || RESERVED.contains(&&**key)
-                || Capability::ALL.iter().any(|it| it.label == key)
-            {
+            if is_own || RESERVED.contains(&&**key) || labels::built_in().any(|it| it == key) {
                 return Err(refuse(
                     "only the node's own daemon or configuration sets this label",
                     "choose another key",
