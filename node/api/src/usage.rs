@@ -27,7 +27,7 @@ pub struct UsagePoint {
     /// CPU usage in millicores. For a node, that of all its processes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_millis: Option<u64>,
-    /// Resident memory in bytes. For a node, the memory that is used or reserved.
+    /// The working set in bytes. For a node, the memory that is used or reserved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<u64>,
     /// HTTP requests per second that an ingress has forwarded. For a node, those of its own ingress.

@@ -9,7 +9,8 @@ use serde::Serialize;
 use starling_api::{
     ApiError, Client, ClientError, JobDetail, JobRequest, JobSummary, NodeRef, OriginView,
     PartitionPolicy, PerformanceView, PredictedView, ProgressView, PullPolicy, ReconcilePolicy,
-    RestartPolicy, RouteRequest, RunsOn, StepRequest, TaskUsageView, TaskView, choose_node, codes,
+    RestartPolicy, RouteRequest, RunsOn, StepRequest, TaskUsageView, TaskView, choose_node,
+    clipped, codes,
 };
 use starling_jobfile::export;
 
@@ -67,7 +68,12 @@ async fn node(
 ) -> Result<ExitCode, CliError> {
     let nodes = client.nodes().await?.items;
     let found = match choose_node(&args.id, &nodes) {
-        Err(error) if error.code == codes::NOT_FOUND => Err(refusal),
+        Err(error) if error.code == codes::NOT_FOUND => {
+            let missing = ClientError::Refused(refusal.clone()).into();
+            resolve::project(client, &args.id, missing).await?;
+            let name = clipped(&args.id);
+            Err(refusal.with_remedy(format!("`starling status {name}` shows that project")))
+        }
         found => found,
     };
     let found = found.map_err(ClientError::Refused)?;

@@ -110,6 +110,19 @@ async fn batch_jobs_work_in_a_pipe() {
 }
 
 #[tokio::test]
+async fn print_names_the_item_whose_output_is_incomplete() {
+    let world = World::with(1, &["--output-limit", "64KiB"]).await;
+    let dir = temp_dir();
+    let text = r"printf '3\n99999\n' | starling run --each-line - --print -- seq {}";
+    let printed = finish(script(&world, 0, dir.path(), text)).await;
+    assert!(printed.out.starts_with("1\n2\n3\n") && printed.out.ends_with("\n99999\n"));
+    let error = printed.err;
+    assert!(error.contains("(`99999`) is incomplete"), "{error}");
+    assert!(!error.contains("(`3`)") && printed.code == 1, "{error}");
+    world.end().await;
+}
+
+#[tokio::test]
 async fn commands_take_a_project_or_several_jobs() {
     let world = World::of(1).await;
     let dir = temp_dir();
@@ -157,6 +170,8 @@ async fn commands_take_a_project_or_several_jobs() {
             .fails(1)
             .contains("starling down shop")
     );
+    let inspected = run("starling inspect shop").await.fails(1);
+    assert!(inspected.contains("starling status shop"), "{inspected}");
     assert_eq!(lines("starling ps shop").await.len(), 3);
 
     let mut following = script(&world, 0, dir.path(), "exec starling logs -f shop");
