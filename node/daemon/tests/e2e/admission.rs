@@ -10,8 +10,8 @@ use starling_wire::{Ed25519, Signer as _};
 use tokio::process::Child;
 
 use crate::world::{
-    CommandResult, SOON, World, finish_within, nothing_runs_in, starling, start, temp_dir, until,
-    until_true,
+    CommandResult, SOON, World, finish_within, hold_port, nothing_runs_in, starling, start,
+    temp_dir, until, until_true,
 };
 
 /// Maximum time for a refused daemon to exit with an error.
@@ -42,15 +42,13 @@ async fn assert_can_join(world: &mut World, dir: &Path) {
     assert!(child.wait().await.unwrap().success());
 }
 
-/// The loopback address of the first member.
+/// The loopback address of the first member, which stays reserved.
 async fn address(world: &World) -> String {
     let nodes = world.client(0).nodes().await.unwrap().items;
-    nodes[0]
-        .addresses
-        .iter()
-        .find(|addr| addr.contains("/127.0.0.1/"))
-        .unwrap()
-        .clone()
+    let mut all = nodes[0].addresses.iter();
+    let address = all.find(|addr| addr.contains("/127.0.0.1/")).unwrap();
+    hold_port(address);
+    address.clone()
 }
 
 #[tokio::test]

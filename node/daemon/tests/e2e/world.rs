@@ -12,6 +12,7 @@ use starling_api::{
     Client, JobDetail, JobRequest, JobState, NodeState, NodeView, TaskState, TaskView,
 };
 use tokio::io::AsyncReadExt;
+use tokio::net::TcpSocket;
 use tokio::process::{Child, Command};
 
 use crate::leftovers;
@@ -132,18 +133,10 @@ impl World {
         self.member(at).client.clone()
     }
 
-    /// Restarts a member's daemon. Retries while the port is in use: if the member keeps its address, another test's
-    /// connection may hold the port briefly.
+    /// Restarts a member's daemon.
     pub(crate) async fn boot(&mut self, at: usize) {
-        until("the member's port is free", SOON, async || {
-            let booted = self.fleet.boot(at).await.map_err(|error| chain(&error));
-            match booted {
-                Err(error) if error.contains("is already in use") => Err(error),
-                other => Ok(other),
-            }
-        })
-        .await
-        .unwrap_or_else(|error| panic!("{error}"));
+        let booted = self.fleet.boot(at).await;
+        booted.unwrap_or_else(|error| panic!("{}", chain(&error)));
     }
 
     /// Makes a member keep its listen addresses across restarts, as a real machine would. By default it gets a new port
@@ -151,6 +144,7 @@ impl World {
     pub(crate) async fn keep_address(&mut self, at: usize) {
         let nodes = self.client(at).nodes().await.unwrap().items;
         let here = nodes.iter().find(|node| node.is_self).unwrap();
+        here.addresses.iter().for_each(|addr| hold_port(addr));
         let flags = here
             .addresses
             .iter()
@@ -282,6 +276,23 @@ impl World {
         let path = root.path().to_owned();
         root.close().unwrap();
         assert!(!path.exists());
+    }
+}
+
+/// Reserves a daemon's loopback port until this process ends. While the daemon is down, the kernel could otherwise give
+/// the port to another test, whose connection would block it for a minute after its end.
+pub(crate) fn hold_port(address: &str) {
+    let Some(port) = address.strip_prefix("/ip4/127.0.0.1/tcp/") else {
+        return;
+    };
+    // With these options, a socket that does not listen conflicts with no daemon.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.set_reuseport(true).unwrap();
+    let address = format!("127.0.0.1:{port}");
+    // This fails only for a daemon in a network namespace, which has its ports to itself.
+    if socket.bind(address.parse().unwrap()).is_ok() {
+        std::mem::forget(socket);
     }
 }
 
