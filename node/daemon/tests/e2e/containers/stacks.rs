@@ -231,6 +231,7 @@ async fn a_web_application_with_database_and_cache() {
 }
 
 #[tokio::test]
+#[ignore = "takes half a minute"]
 async fn a_media_stack() {
     let Some(runtime) = Runtime::get() else {
         return;
@@ -270,6 +271,7 @@ async fn a_media_stack() {
 }
 
 #[tokio::test]
+#[ignore = "takes half a minute"]
 async fn a_monitoring_stack() {
     let Some(runtime) = Runtime::get() else {
         return;

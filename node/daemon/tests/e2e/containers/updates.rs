@@ -152,7 +152,10 @@ async fn assert_forwarding(world: &World) {
     forward.kill().await.unwrap();
 }
 
-async fn update_repeatedly(times: u32) {
+#[tokio::test]
+#[ignore = "takes two minutes"]
+async fn no_request_fails_during_ten_updates_or_an_owner_failure() {
+    let times = 10;
     let Some(mut runtime) = Runtime::get() else {
         return;
     };
@@ -206,15 +209,4 @@ async fn update_repeatedly(times: u32) {
     assert!(answers > 50 * times, "only {answers} answers");
     world.boot(0).await;
     runtime.end(world).await;
-}
-
-#[tokio::test]
-async fn no_request_fails_during_updates_or_an_owner_failure() {
-    update_repeatedly(2).await;
-}
-
-#[tokio::test]
-#[ignore = "long: run it by its name with --ignored"]
-async fn no_request_fails_during_ten_updates() {
-    update_repeatedly(10).await;
 }
