@@ -315,6 +315,16 @@ impl LocalEndpoints {
         Some(Client { endpoint, services })
     }
 
+    /// Those of `others` that a container is attached to, also if it is not yet known as a task.
+    pub(crate) async fn also_attached(
+        &self,
+        at: (&str, IpAddr),
+        others: &BTreeSet<String>,
+    ) -> Option<BTreeSet<String>> {
+        let found = self.network.containers.also_attached(at, others);
+        timeout(INSPECT_TIMEOUT, found).await.ok()?
+    }
+
     /// Connects to a TCP port of a ready task. The error is a message for users.
     pub(crate) async fn connect(
         &self,

@@ -293,18 +293,25 @@ impl Networks {
         Ok(())
     }
 
-    /// The networks to search for a query in `network`: that one, and the client's others. An unknown client may be in
-    /// those of any container of the network.
+    /// The networks to search for a query in `network`: that one, and the client's others. A client that not even the
+    /// runtime identifies may be in those of any container of the network.
     async fn search_list(
         &self,
-        network: &str,
+        (network, from): (&str, IpAddr),
         client: Option<&Client>,
     ) -> Vec<(String, Arc<Segment>)> {
+        let beside = self.state.lock().await.beside.get(network).cloned();
+        let mut beside = beside.unwrap_or_default();
+        if let Some(client) = client {
+            beside.retain(|name| client.endpoint.networks.contains_key(name));
+        } else if !beside.is_empty() {
+            // A starting container must not get, and perhaps cache, the address of a neighbour's `db`.
+            let local = self.proxies.directory().local();
+            let own = local.also_attached((network, from), &beside).await;
+            beside = own.unwrap_or(beside);
+        }
         let state = self.state.lock().await;
-        let beside = state.beside.get(network).into_iter().flatten();
-        let beside =
-            beside.filter(|name| client.is_none_or(|it| it.endpoint.networks.contains_key(*name)));
-        let names = std::iter::once(network).chain(beside.map(String::as_str));
+        let names = std::iter::once(network).chain(beside.iter().map(String::as_str));
         names
             .filter_map(|name| state.served.get(name))
             .map(|served| (served.network.name.clone(), Arc::clone(&served.segment)))
@@ -326,7 +333,10 @@ impl Names for NetworkNames {
         directory.settle().await;
         let client = directory.local().client_at(&self.network, from).await;
         let (client, view) = (client.as_ref(), directory.view());
-        let networks = self.networks.search_list(&self.network, client).await;
+        let networks = self
+            .networks
+            .search_list((&self.network, from), client)
+            .await;
         for (network, segment) in &networks {
             let scope = Scope {
                 view: &view,

@@ -323,6 +323,35 @@ async fn inspect(client: &RuntimeClient, name: &str) -> Result<NetworkInspect, E
     client.docker.inspect_network(name, options).await
 }
 
+/// Those of `others` that the container with an address in `network` is attached to. The runtime responds to this also
+/// while it starts the container. `None` if it does not know the address.
+pub(super) async fn also_attached(
+    (client, node): (&RuntimeClient, &str),
+    (network, address): (&str, IpAddr),
+    others: &BTreeSet<String>,
+) -> Option<BTreeSet<String>> {
+    let members = async |name: &str| {
+        inspect(client, &full_name(name, node))
+            .await
+            .ok()?
+            .containers
+    };
+    let prefix = format!("{address}/");
+    let mut all = members(network).await?.into_iter();
+    let (id, _) = all.find(|(_, it)| {
+        it.ipv4_address
+            .as_ref()
+            .is_some_and(|it| it.starts_with(&prefix))
+    })?;
+    let mut found = BTreeSet::new();
+    for other in others {
+        if members(other).await.is_some_and(|it| it.contains_key(&id)) {
+            found.insert(other.clone());
+        }
+    }
+    Some(found)
+}
+
 /// The networks of each container of this node that has not ended.
 pub(super) fn lists_in_use(shared: &Shared) -> BTreeSet<Vec<String>> {
     let tracked = lock(&shared.tracked);

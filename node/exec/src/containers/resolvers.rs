@@ -120,6 +120,17 @@ impl Containers {
         }
     }
 
+    /// Those of `others` that the container with an address in a network is attached to, if the runtime knows it.
+    #[doc(hidden)]
+    pub async fn also_attached(
+        &self,
+        at: (&str, IpAddr),
+        others: &BTreeSet<String>,
+    ) -> Option<BTreeSet<String>> {
+        let client = self.shared.client.borrow().clone()?;
+        networks::also_attached((&client, &self.shared.node), at, others).await
+    }
+
     /// The network names of each container of this node, in the order passed to [`Resolvers::of`].
     pub fn network_lists(&self) -> BTreeSet<Vec<String>> {
         networks::lists_in_use(&self.shared)

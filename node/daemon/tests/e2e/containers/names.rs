@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use starling::network::TestNetwork;
 
 use super::private_runtime::PrivateRuntime;
+use super::runtime::{Runtime, docker};
 use crate::partitions::wires;
 use crate::world::{CommandResult, SOON, World, until};
 
@@ -233,6 +234,53 @@ networks: { back: {}, front: {} }
     world.boot(0).await;
     is_answered(&world).await;
     world.end().await;
+}
+
+#[tokio::test]
+async fn a_container_that_is_not_known_as_a_task_resolves_only_the_names_of_its_networks() {
+    let Some(runtime) = Runtime::get() else {
+        return;
+    };
+    let world = World::of(1).await;
+    let project = format!("unknown{}", std::process::id());
+    let stack = "
+x-all: &all {image: IMAGE, stop_grace_period: 0s, command: sleep 600, expose: [80], dns: 127.0.0.1}
+services:
+  one: {<<: *all, networks: [a, b]}
+  other: {<<: *all, networks: [a, c]}
+  first: {<<: *all, networks: {b: {aliases: [db]}}}
+  second: {<<: *all, networks: {c: {aliases: [db]}}}
+networks: {a: {}, b: {}, c: {}}
+";
+    let file = world.root().join("compose.yaml");
+    std::fs::write(&file, stack.replace("IMAGE", &runtime.image)).unwrap();
+    let apply = ["apply", "-f", file.to_str().unwrap(), "--project", &project];
+    world.cli(0, &apply).await.ok();
+    let other = format!("{project}-other-1");
+    let format = "{{index .HostConfig.Dns 0}}{{range $name, $_ := .NetworkSettings.Networks}} {{$name}}{{end}}";
+    let inspect = async || docker(&["inspect", "-f", format, &other]);
+    let found = until("the container exists", SOON, inspect).await;
+    let [resolver, a, c] = Vec::from_iter(found.split_whitespace())[..] else {
+        panic!("{found}")
+    };
+    let ask = |container: &str| {
+        let output = docker(&["exec", container, "nslookup", "-type=a", "db.", resolver])?;
+        let address = output.split("Name:").nth(1);
+        address.map(str::to_owned).ok_or_else(|| output.clone())
+    };
+    let expected = until("both names resolve", SOON, async || {
+        ask(&format!("{project}-one-1")).and_then(|_| ask(&other))
+    })
+    .await;
+
+    // To the resolver, this container looks like a task that is starting.
+    let new = docker(&["run", "-d", "--network", a, &runtime.image, "sleep", "600"]).unwrap();
+    let new = new.trim();
+    assert!(ask(new).is_err());
+    docker(&["network", "connect", c, new]).unwrap();
+    assert_eq!(ask(new), Ok(expected));
+    docker(&["rm", "-f", new]).unwrap();
+    runtime.end(world).await;
 }
 
 #[tokio::test]
