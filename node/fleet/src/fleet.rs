@@ -414,13 +414,13 @@ impl Member {
         while !is_paused(runner) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(1));
         }
-        let below: Vec<u32> = processes()
-            .into_iter()
-            .filter(|(_, parent)| *parent == runner)
-            .map(|(pid, _)| pid)
-            .collect();
+        // The tasks of other users are children of the runner's spawners.
+        let mut below = children(&[runner]);
+        below.iter().for_each(|pid| send(*pid, Signal::STOP));
+        below.extend(children(&below));
         send(runner, Signal::KILL);
         for pid in below {
+            send(pid, Signal::KILL);
             if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
                 // Each task leads a process group of its own.
                 let _ = kill_process_group(pid, Signal::KILL);
@@ -454,6 +454,12 @@ fn processes() -> BTreeMap<u32, u32> {
             Some((pid, state_and_parent(pid)?.1))
         })
         .collect()
+}
+
+fn children(parents: &[u32]) -> Vec<u32> {
+    let all = processes().into_iter();
+    let found = all.filter(|(_, parent)| parents.contains(parent));
+    found.map(|(pid, _)| pid).collect()
 }
 
 /// Whether a process is paused or gone.

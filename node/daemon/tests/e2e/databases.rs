@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use starling_api::JobRequest;
 use starling_testing::skipped;
 
-use crate::world::{World, is_root, until};
+use crate::world::{World, is_root, nothing_runs_in, until};
 
 /// Maximum time to create, copy or check a database.
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -111,6 +111,7 @@ async fn survives_kills(kind: (&str, &str), env: &[(&str, &str)]) {
         })
         .await;
         db.world.fleet.kill(home, false);
+        nothing_runs_in(&db.world.member(home).dir).await;
         let (successor, found) = db.checked(kill, survivor).await;
         assert_ne!(successor, home, "the task had restarted on its home");
         eprintln!(
@@ -122,6 +123,8 @@ async fn survives_kills(kind: (&str, &str), env: &[(&str, &str)]) {
         (home, transactions) = (successor, found);
     }
     eprintln!("freezes in ms: {:?}", db.freezes());
+    db.world.cli(0, &["stop", "db"]).await.ok();
+    db.world.end().await;
 }
 
 #[tokio::test]
