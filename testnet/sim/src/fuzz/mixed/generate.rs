@@ -9,6 +9,9 @@ use super::features::{FEATURES, Feature, Kind, is_legal};
 use super::job;
 use super::plan::{Plan, Step, range};
 
+/// Longer than the time for which a rollback waits for unreachable owners.
+const LONG_WAIT: &str = "wait ms=600000..700000";
+
 struct Generator {
     rng: ChaCha12Rng,
     plan: Plan,
@@ -80,7 +83,7 @@ impl Generator {
                 _ => self.push("heal"),
             }
             let wait = match self.rng.random_range(0..200) {
-                0 if !self.plan.uses("large") => "wait ms=600000..700000",
+                0 if !self.plan.uses("large") => LONG_WAIT,
                 0..50 => "wait ms=0..200",
                 50..140 => "wait ms=200..5000",
                 _ => "wait ms=5000..40000",
@@ -133,7 +136,19 @@ impl Generator {
             ));
             self.push("wait ms=100..20000");
         }
+        // Independent draws almost never let one side complete an update that the other has rolled back.
+        let is_isolated = step.verb == "roll-back"
+            && self.enabled.iter().any(|it| it.name() == "partition")
+            && !self.plan.uses("large")
+            && self.rng.random_bool(0.5);
+        if let Some(node) = step.nodes.first().filter(|_| is_isolated) {
+            self.push(&format!("partition n{node}"));
+            self.push("wait ms=200..5000");
+        }
         self.plan.steps.push(step);
+        if is_isolated {
+            self.push(LONG_WAIT);
+        }
     }
 
     fn submit(&mut self) {
