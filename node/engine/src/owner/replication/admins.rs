@@ -23,15 +23,19 @@ pub(super) fn admins_of(able: &[NodeId], ctx: &Ctx<'_>) -> Vec<NodeId> {
     able.iter().copied().filter(|it| ctx.is_admin(it)).collect()
 }
 
-/// The admins to which a worker may hand a job. One that is draining is better than none.
-fn acting_admins(ctx: &Ctx<'_>) -> Vec<NodeId> {
+/// The other admins that can own a job. One that is draining is better than none: if a job's only admin is demoted, no
+/// node can sign it.
+pub(super) fn available_admins(ctx: &Ctx<'_>) -> Vec<NodeId> {
     let admins = admins_of(&able_owners(ctx), ctx);
     if !admins.is_empty() {
         return admins;
     }
     let alive = ctx.gossip.members().filter(|member| {
         let can_store = member.fixed.is_some_and(|it| it.storage_fault.is_none());
-        member.state == MemberState::Alive && can_store && ctx.gossip.has_route(&member.node)
+        member.node != ctx.me
+            && member.state == MemberState::Alive
+            && can_store
+            && ctx.gossip.has_route(&member.node)
     });
     admins_of(&alive.map(|it| it.node).collect::<Vec<_>>(), ctx)
 }
@@ -88,7 +92,7 @@ impl Owner {
         let workers = own.filter_map(|job| Some((job.id, *job.owners.iter().rfind(is_worker)?)));
         let workers: Vec<(JobId, NodeId)> = workers.collect();
         if !workers.is_empty() {
-            let admins = admins_of(&able_owners(ctx), ctx);
+            let admins = available_admins(ctx);
             for (id, worker) in workers {
                 self.add_owner(id, Some(worker), &admins, ctx);
             }
@@ -109,7 +113,7 @@ impl Owner {
         let own = own.filter(|job| job.actor == ctx.me && !job.state.is_over());
         let own = own.filter(|job| !ctx.is_admin(&ctx.me) && !is_entrusted(job, ctx));
         let own: Vec<JobId> = own.map(|job| job.id).collect();
-        let admins = acting_admins(ctx);
+        let admins = available_admins(ctx);
         for id in own {
             self.pass_to_admin(id, &admins, ctx);
         }
@@ -117,7 +121,7 @@ impl Owner {
 
     /// Begins to hand a job to an admin, because a command needs one. Returns whether an admin can take it.
     pub(crate) fn request_admin(&mut self, id: JobId, ctx: &mut Ctx<'_>) -> bool {
-        let admins = acting_admins(ctx);
+        let admins = available_admins(ctx);
         match self.jobs.get(&id).map(|job| job.actor) {
             Some(actor) if actor == ctx.me => self.pass_to_admin(id, &admins, ctx),
             _ => !admins.is_empty(),

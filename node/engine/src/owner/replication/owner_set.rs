@@ -12,7 +12,7 @@ use starling_wire::job::Partition;
 use starling_wire::replicas::MAX_OWNERS;
 use starling_wire::{JobId, JobSpec, NodeId, NodeStatic};
 
-use super::admins::admins_of;
+use super::admins::{admins_of, available_admins};
 use crate::context::Ctx;
 use crate::invariant::{invariant, violated};
 use crate::job::Job;
@@ -105,9 +105,12 @@ impl Owner {
             .collect();
         self.dismiss_workers(ctx);
         let mut unfit = BTreeSet::new();
+        let needed = LazyCell::new(|| available_admins(ctx));
         for peer in peers {
             let member = ctx.gossip.member(&peer);
-            let goes = member.is_some_and(|m| m.state == MemberState::Left || m.load.draining);
+            let goes = member.is_some_and(|m| {
+                m.state == MemberState::Left || (m.load.draining && !needed.contains(&peer))
+            });
             if !self.is_gone(peer, ctx) {
                 self.replication.mark_present(&peer);
             } else if self.replication.mark_absent(peer, ctx.now) + ctx.config.replace_owner
@@ -162,18 +165,20 @@ impl Owner {
         if !ctx.is_admin(&ctx.me) || co_owners.iter().all(|(peer, _)| ctx.is_admin(peer)) {
             return;
         }
-        // The owners of a run are those of its schedule, and those of a job with leases never change.
+        // The owners of a job with leases never change.
         let jobs = self.jobs.values().filter(|job| {
-            job.actor == ctx.me
-                && job.durable
-                && job.spec.partition == Partition::Keep
-                && job.spec.run_of.is_none()
+            job.actor == ctx.me && job.durable && job.spec.partition == Partition::Keep
+        });
+        // A run that is tied to one node may have all owners of its schedule.
+        let jobs = jobs.filter_map(|job| match job.spec.run_of {
+            Some(run) if run.node.is_some() => Some((job, &self.jobs.get(&run.job)?.spec)),
+            _ => Some((job, &job.spec)),
         });
         let is_described =
             |node: &&NodeId| ctx.gossip.member(node).is_some_and(|it| it.fixed.is_some());
-        let dismissed = jobs.flat_map(|job| {
+        let dismissed = jobs.flat_map(|(job, spec)| {
             let owners = job.owners.iter().filter(is_described);
-            let workers = owners.filter(|it| !ctx.members.may_know(it, &job.spec, ctx.gossip));
+            let workers = owners.filter(|it| !ctx.members.may_know(it, spec, ctx.gossip));
             workers.map(|worker| (job.id, *worker))
         });
         for (id, worker) in dismissed.collect::<Vec<_>>() {
