@@ -41,6 +41,8 @@ pub(super) struct History {
     pub(super) announced: BTreeMap<JobId, Vec<NodeId>>,
     /// The jobs that an owner has shown as finished.
     pub(super) finished: BTreeSet<JobId>,
+    /// The highest term of each job that each generation of a daemon has known.
+    terms: BTreeMap<(NodeId, u32, JobId), u32>,
     /// Since when each node has been partitioned from most machines.
     minorities: BTreeMap<NodeId, Time>,
     /// When each node last had no other running machine to ask.
@@ -81,6 +83,7 @@ impl Run<'_> {
     pub(super) fn check_safety(&mut self) -> Result<(), Failure> {
         self.observe();
         let mut verdicts = self.check_stages();
+        verdicts.push(("terms", self.check_terms()));
         for (_, spec) in &self.world.started[self.history.starts..] {
             verdicts.extend(self.repeated_run(spec).map(|it| ("exclusive", it)));
             for after in &spec.after {
@@ -134,6 +137,23 @@ impl Run<'_> {
                 .filter_map(|job| Some(("exclusive", self.exclusive(job)?))),
         );
         self.record(verdicts)
+    }
+
+    /// A daemon never returns to an earlier term of a job, also after it has handed the job over.
+    fn check_terms(&mut self) -> Verdict {
+        for machine in self.world.live() {
+            for job in machine.engine.iter().flat_map(|it| it.jobs()) {
+                let key = (machine.node, machine.life, job.id);
+                let known = self.history.terms.insert(key, job.term);
+                if let Some(known) = known.filter(|it| *it > job.term) {
+                    return Verdict::Violated(format!(
+                        "{:?} has {} in term {} after term {known}",
+                        machine.node, job.spec.name, job.term
+                    ));
+                }
+            }
+        }
+        Verdict::Holds
     }
 
     fn observe(&mut self) {
