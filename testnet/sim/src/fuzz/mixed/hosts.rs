@@ -129,9 +129,20 @@ impl Run<'_> {
     }
 
     pub(super) fn awaits_dependency(&self, job: &Submitted) -> bool {
+        // The members of a set are updated only while the others are complete.
+        let set = job.spec.sharing.set.as_ref().map(|it| &it.name);
+        let lacks_replicas = |other: &Submitted| {
+            other.number != job.number
+                && other.spec.project == job.spec.project
+                && other.spec.sharing.set.as_ref().map(|it| &it.name) == set
+                && self.records(other.number).any(|it| !it.1.state.is_over())
+                && !self.is_complete(&other.spec.name)
+                && self.obstacle(other).is_some()
+        };
         self.records(job.number)
             .any(|(_, it)| it.is_updating() && it.update.is_none())
-            && !job.spec.after.iter().all(|it| self.is_complete(&it.name))
+            && (!job.spec.after.iter().all(|it| self.is_complete(&it.name))
+                || (set.is_some() && self.jobs.values().any(lacks_replicas)))
     }
 
     /// Whether a service runs as many replicas as were ever requested.
