@@ -163,6 +163,8 @@ fn moves_for_a_target() {
 #[test]
 fn volume_copies() {
     let mut scene = Scene::new();
+    // A cordoned node takes a copy that no other node can, so it needs its label at once.
+    set_label(&mut scene.world, scene.trial, "trial", true);
     scene.start_beside(scene.trial, volume_copies::service(5 * SECOND, None));
     scene.expect(|world, trial| {
         world
