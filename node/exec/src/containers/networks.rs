@@ -11,6 +11,7 @@ use bollard::models::{
     NetworkCreateRequest, NetworkInspect, NetworkingConfig,
 };
 use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptions};
+use futures::future::join_all;
 use starling_wire::Runtime;
 use starling_wire::runtime::{Alias, NetworkOptions, is_host, subnet};
 
@@ -324,7 +325,8 @@ async fn inspect(client: &RuntimeClient, name: &str) -> Result<NetworkInspect, E
 }
 
 /// Those of `others` that the container with an address in `network` is attached to. The runtime responds to this also
-/// while it starts the container. `None` if it does not know the address.
+/// while it starts the container. `None` if it does not know the address. A network that cannot be inspected is left
+/// out, because a client repeats a failed lookup, but keeps a wrong address.
 pub(super) async fn also_attached(
     (client, node): (&RuntimeClient, &str),
     (network, address): (&str, IpAddr),
@@ -343,13 +345,12 @@ pub(super) async fn also_attached(
             .as_ref()
             .is_some_and(|it| it.starts_with(&prefix))
     })?;
-    let mut found = BTreeSet::new();
-    for other in others {
-        if members(other).await.is_some_and(|it| it.contains_key(&id)) {
-            found.insert(other.clone());
-        }
-    }
-    Some(found)
+    let lists = join_all(others.iter().map(|other| members(other))).await;
+    let found = others
+        .iter()
+        .zip(lists)
+        .filter(|(_, list)| list.as_ref().is_some_and(|it| it.contains_key(&id)));
+    Some(found.map(|(other, _)| other.clone()).collect())
 }
 
 /// The networks of each container of this node that has not ended.
