@@ -18,8 +18,9 @@ use starling_api::text::report;
 use starling_backend::{Cluster, append_action};
 use starling_cli::CliError;
 use starling_driver::reload;
-use starling_engine::upgrade::{LABEL, State, has_turn};
+use starling_engine::upgrade::{State, has_turn};
 use starling_engine::{Engine, Saved};
+use starling_wire::labels::UPGRADE;
 use starling_wire::trust::{Action, EntryHash, Upgrade};
 use tokio::time::{Instant, sleep};
 
@@ -90,7 +91,9 @@ pub(crate) async fn follow_log(cluster: Cluster, is_allowed: bool, trial: Durati
 impl Upgrader {
     fn publish(&self, id: EntryHash, state: State, detail: Option<String>) {
         let mut notes = self.cluster.local.handle.notes();
-        notes.labels.insert(LABEL.to_owned(), Some(state.label(id)));
+        notes
+            .labels
+            .insert(UPGRADE.to_owned(), Some(state.label(id)));
         notes.upgrade = detail;
     }
 

@@ -114,7 +114,7 @@ impl Members {
                 continue;
             };
             let labels = fixed.labels.iter().filter(|(key, _)| {
-                ["zone", LINK_LABEL, crate::upgrade::LABEL].contains(&key.as_str())
+                ["zone", LINK_LABEL, starling_wire::labels::UPGRADE].contains(&key.as_str())
             });
             let worker_labels =
                 Some(&fixed.labels).filter(|_| !gossip.roster().is_admin(&member.node));

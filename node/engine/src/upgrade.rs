@@ -2,13 +2,11 @@
 //! its own turn from the labels of the others. The driver installs.
 
 use starling_gossip::{Gossip, MemberState};
-use starling_wire::NodeId;
 use starling_wire::trust::EntryHash;
+use starling_wire::{NodeId, labels};
 
 use crate::members::Members;
 use crate::versions::knows_v16;
-
-pub use starling_wire::labels::UPGRADE as LABEL;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum State {
@@ -65,7 +63,7 @@ pub(crate) fn participants(
 ) -> Vec<Participant> {
     let labels = State::ALL.map(|it| (it.label(upgrade), it));
     let all = members.all(gossip).map(|member| {
-        let label = member.fixed.and_then(|it| it.labels.get(LABEL));
+        let label = member.fixed.and_then(|it| it.labels.get(labels::UPGRADE));
         let state = labels.iter().find(|it| Some(&it.0) == label).map(|it| it.1);
         let is_older = member.fixed.is_some_and(|it| !knows_v16(it));
         Participant {

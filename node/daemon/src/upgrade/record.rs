@@ -5,7 +5,8 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use starling_engine::upgrade::{LABEL, State};
+use starling_engine::upgrade::State;
+use starling_wire::labels::UPGRADE;
 use starling_wire::trust::EntryHash;
 
 const FILE: &str = "state";
@@ -54,7 +55,7 @@ pub(super) fn directory(data_dir: &Path) -> PathBuf {
 
 /// The label with which a node starts, so that no other node sees it waiting during a reload.
 pub(crate) fn stored_label(data_dir: &Path) -> Option<(String, String)> {
-    Record::read(&directory(data_dir)).map(|it| (LABEL.to_owned(), it.phase.state().label(it.id)))
+    Record::read(&directory(data_dir)).map(|it| (UPGRADE.to_owned(), it.phase.state().label(it.id)))
 }
 
 /// Forgets a trial that a shutdown ends. The watcher then exits, and the node repeats the trial after its next start.

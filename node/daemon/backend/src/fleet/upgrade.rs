@@ -76,7 +76,7 @@ impl Cluster {
                 node.detail = own.and_then(|it| it.1.upgrade.clone());
                 if it.state == State::Skipped
                     && fixed
-                        .is_some_and(|it| !it.labels.contains_key(starling_engine::upgrade::LABEL))
+                        .is_some_and(|it| !it.labels.contains_key(starling_wire::labels::UPGRADE))
                 {
                     node.detail = Some(
                         "its version cannot upgrade itself; install the package on it".to_owned(),
