@@ -115,7 +115,9 @@ fn unranked(node: NodeId, verdict: Verdict) -> Candidate<NodeId> {
 
 const fn refusal_text(refusal: Refusal) -> &'static str {
     match refusal {
-        Refusal::Full => "no free capacity when the claim arrived",
+        Refusal::Full => {
+            "no free capacity, no access to its volume, or an earlier instance when the claim arrived"
+        }
         Refusal::Draining => "the node is draining",
         Refusal::Stale => "the node has a newer placement of this task",
         Refusal::Constraint => "the node's labels do not match the constraints",

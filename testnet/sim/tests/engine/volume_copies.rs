@@ -117,6 +117,40 @@ fn a_lost_home_is_replaced_by_a_recent_copy() {
     }
 }
 
+#[test]
+fn an_owner_that_was_cut_off_keeps_no_decision_for_another_node() {
+    for seed in 0..12 {
+        let (mut world, nodes) = world(seed, 3);
+        let spec = service(5 * SECOND, Some(10 * SECOND));
+        let (job, home) = start(&mut world, nodes[0], spec);
+        let others: Vec<_> = nodes.iter().copied().filter(|it| *it != home).collect();
+        world.cut(&[home], &others);
+        world.run_for(40 * SECOND);
+        world.heal();
+        world.run_for(40 * SECOND);
+        let task = acting_job(&world, job).unwrap().task(0).unwrap();
+        assert!(others.contains(&task.node.unwrap()), "seed {seed}");
+        if let Some(decision) = &task.decision {
+            assert_eq!(decision.chosen(), task.node, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_restarted_owner_does_not_announce_a_running_task_as_a_new_start() {
+    for seed in 0..12 {
+        let (mut world, nodes) = world(seed, 3);
+        let (job, _) = start(&mut world, nodes[0], service(5 * SECOND, None));
+        let owner = acting_job(&world, job).unwrap().actor;
+        world.kill(owner, false);
+        world.boot(owner);
+        world.run_for(20 * SECOND);
+        let starts = event_details(&world, EventKind::TaskStarted);
+        let new = starts.iter().filter(|it| *it != "found running");
+        assert_eq!(new.count(), 1, "seed {seed}: {starts:?}");
+    }
+}
+
 /// A running service of three cores on one of three nodes, whose holder is full. Returns its home, the holder and the third.
 fn with_full_holder(seed: u64) -> (World, JobId, [NodeId; 3]) {
     let (mut world, nodes) = world(seed, 3);

@@ -113,7 +113,7 @@ async fn a_database_runs_elsewhere_with_its_copy_when_its_node_is_lost() {
         "{events}"
     );
     let why = world.cli(0, &["why", "db.0"]).await.ok();
-    assert!(why.contains("from a copy that is"), "{why}");
+    assert!(why.contains("from a copy made"), "{why}");
     world.cli(0, &["stop", "db"]).await.ok();
     world.over(0, "db").await;
     there.is_empty().await;

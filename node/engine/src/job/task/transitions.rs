@@ -17,7 +17,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_placement::Decision;
+use starling_placement::{Decision, Verdict};
 use starling_wire::jobs::{Progress, Report};
 use starling_wire::replicas::TaskEnd;
 use starling_wire::{Epoch, NodeId, Outcome, Time};
@@ -372,6 +372,11 @@ impl TaskMut<'_> {
         epoch: Epoch,
     ) -> Option<(NodeId, Epoch)> {
         self.forget_orphan(node, epoch);
+        let mut candidates = self.decision.iter().flat_map(|it| &it.candidates);
+        if !candidates.any(|it| it.node == node && it.verdict == Verdict::Chosen) {
+            // Another owner has made this placement.
+            (self.task.status.decision, self.task.status.search) = (None, None);
+        }
         let before = std::mem::replace(&mut self.task.epoch, epoch);
         self.task.fencing.highest_epoch = self.highest_epoch().max(before).max(epoch);
         let old = self.task.node.replace(node).filter(|old| *old != node)?;

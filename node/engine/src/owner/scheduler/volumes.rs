@@ -151,8 +151,9 @@ impl Placer<'_> {
             return;
         };
         let age = crate::text::duration(ctx.gossip.date_at(ctx.now).since(copy.taken));
+        // After a partition, the news arrives long after the promotion.
         let text = format!(
-            "its volume {} was restored there from a copy that is {age} old",
+            "its volume {} has been restored there, from a copy made {age} ago",
             home.volume
         );
         for job in self.jobs.values_mut() {

@@ -305,6 +305,8 @@ fn is_known(job: &Job, task: &Task, from: NodeId, report: &Report) -> bool {
 fn confirm(job: &mut Job, from: NodeId, report: &Report, began: Time, ctx: &mut Ctx<'_>) {
     let (id, limit) = (report.task, job.spec.max_slowdown);
     let is_checked = job.spec.has_ready_check();
+    // Starts are not stored, so an owner that has restarted or taken over may have announced this one already.
+    let is_inherited = job.is_earlier(report.epoch);
     let Some(mut task) = job.task_mut(id.index) else {
         return;
     };
@@ -334,7 +336,8 @@ fn confirm(job: &mut Job, from: NodeId, report: &Report, began: Time, ctx: &mut 
 
     if task.state == TaskState::Starting {
         task.start(began);
-        emit(ctx, EventKind::TaskStarted, id, Some(from), String::new());
+        let detail = if is_inherited { "found running" } else { "" }.to_owned();
+        emit(ctx, EventKind::TaskStarted, id, Some(from), detail);
     }
 }
 
