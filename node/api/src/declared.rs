@@ -134,7 +134,7 @@ pub struct RevisionView {
     pub author: String,
     /// The result.
     pub result: DeclaredState,
-    /// The reason for the result `failed`.
+    /// The reason for the result `failed`. For the latest `applied` revision, the jobs that were redefined afterwards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The revision that a rollback has returned to.

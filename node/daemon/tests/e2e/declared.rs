@@ -111,6 +111,13 @@ async fn a_project_has_a_history_and_returns_to_a_revision() {
             .unwrap()
             .starts_with("unix:")
     );
+    assert!(history["items"][2]["reason"].is_null(), "{history}");
+    world.cli(0, &["rollback", "home/web"]).await.ok();
+    let history = world.cli(0, &["history", "home"]).await.ok();
+    assert!(
+        history.contains("(rollback to 1): a later command has changed web"),
+        "{history}"
+    );
     world.cli(1, &["down", "home"]).await.ok();
     processes_are(&world, &[]).await;
     world.end().await;

@@ -7,9 +7,9 @@ use starling_api::{
     ApiError, DeclaredProject, DeclaredService, DeclaredState, RevisionView, clipped, codes,
 };
 use starling_engine::Engine;
-use starling_engine::declared::Progress;
+use starling_engine::declared::{Progress, name_of};
 use starling_gossip::MemberState;
-use starling_wire::declared::{Revision, Verdict};
+use starling_wire::declared::{Revision, Transition, Verdict};
 
 pub fn project(engine: &Engine, project: &str) -> DeclaredProject {
     let (table, mut view) = (engine.declarations(), DeclaredProject::default());
@@ -102,6 +102,9 @@ pub fn history(engine: &Engine, project: &str) -> Result<Vec<RevisionView>, ApiE
         view.author.clone_from(&revision.author);
         view.commit.clone_from(&revision.commit);
         (view.result, view.reason) = match table.verdict(revision) {
+            Verdict::Applied if number == latest => {
+                (DeclaredState::Applied, later_changes(engine, revision))
+            }
             Verdict::Applied => (DeclaredState::Applied, None),
             Verdict::Failed(reason) => (DeclaredState::Failed, Some(reason)),
             Verdict::Open if number == latest && is_busy => (DeclaredState::Updating, None),
@@ -110,4 +113,16 @@ pub fn history(engine: &Engine, project: &str) -> Result<Vec<RevisionView>, ApiE
         view
     });
     Ok(views.collect())
+}
+
+/// Names the services that a command for one job has redefined since a revision.
+fn later_changes(engine: &Engine, revision: &Revision) -> Option<String> {
+    let table = engine.declarations();
+    let changed = revision.services.iter().filter_map(|(hash, _)| {
+        let then = table.definition(*hash)?;
+        let now = table.definition(table.service(&name_of(then))?.definition.value)?;
+        (now.transition_to(then) != Transition::Keep).then_some(then.name.as_str())
+    });
+    let names = changed.collect::<Vec<_>>().join(", ");
+    (!names.is_empty()).then(|| format!("a later command has changed {names}"))
 }
