@@ -76,6 +76,12 @@ mod tests {
     async fn a_held_client_connects_only_once_the_port_opens() {
         let socket = bind(Transport::Tcp, SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0)).unwrap();
         let listener = Descriptors::default().register(Label::Relayed, socket);
+        let probe = bind(Transport::Tcp, SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0)).unwrap();
+        if let Err(error) = SockRef::from(&probe).attach_filter(&DROP_ALL) {
+            assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied);
+            assert!(!Gate::Holding(Instant::now()).apply(&listener));
+            return starling_testing::skipped("this kernel lets only root filter a TCP socket");
+        }
         assert!(Gate::Holding(Instant::now()).apply(&listener));
         let mut client = Box::pin(TcpStream::connect(
             listener.tcp().unwrap().local_addr().unwrap(),
