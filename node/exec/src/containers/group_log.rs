@@ -80,6 +80,18 @@ impl Writer {
         read.map_or(0, |()| u64::from_le_bytes(bytes))
     }
 
+    /// When any container of the group last wrote to the log, in milliseconds since 1970.
+    pub(super) async fn written_ms(&self, target: &Target) -> u64 {
+        let state = self.log.state.lock().await;
+        state.file.tail(target.location(true)).at_ms
+    }
+
+    /// Records that output is missing.
+    pub(super) async fn mark_gap(&self, target: &Target) {
+        let mut state = self.log.state.lock().await;
+        state.file.mark_gap(target.location(true));
+    }
+
     fn set_stored(&self, is_error: bool, count: u64) {
         // After a failure, the next daemon repeats some output.
         let _ = self

@@ -37,6 +37,7 @@ mod registries;
 mod removal;
 mod resize;
 mod resolvers;
+mod resume;
 mod sandbox;
 mod secrets;
 mod sidecar;

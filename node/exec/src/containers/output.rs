@@ -1,9 +1,9 @@
 //! Copies a container's output to the same log files that process tasks use.
 //!
 //! The daemon attaches before the container starts, as `docker run` does, which captures all output. Output missed
-//! while the daemon or the runtime was down is read from the runtime's own log. That log is always read from the first
-//! byte, so the bytes already in the files are skipped. Following the log alone is not enough, because the runtime may
-//! close it when the container exits, before the last lines. The log also has the time of each line.
+//! while the daemon or the runtime was down is read from the runtime's own log, from the place that
+//! [`Search`] finds. Following the log alone is not enough, because the runtime may close it when the container exits,
+//! before the last lines. The log also has the time of each line.
 
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -13,9 +13,9 @@ use std::time::Duration;
 use bollard::container::LogOutput;
 use bollard::errors::Error;
 use bollard::query_parameters::{AttachContainerOptions, LogsOptions};
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, stream};
 use starling_runner::clock;
-use starling_runner::logs::file::{Bound, LogFile, LogLocation};
+use starling_runner::logs::file::{Bound, LogFile, LogLocation, Tail};
 use starling_runner::runner::Key;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use super::client::RuntimeClient;
 use super::group_log::Writer;
+use super::resume::{Resumption, Search, Stored};
 
 /// Poll interval while the log is full of output that an attached reader has yet to read.
 const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -129,7 +130,7 @@ async fn pump(
         Err(error) => return Some(error),
     };
     if let Some(stream) = stream {
-        let complete = files.take(stream, [0, 0], false).await;
+        let complete = files.take(stream, [0, 0], false).await.is_ok();
         // After an external restart, the output continues in the log.
         if complete
             && timeout(EXIT_TIMEOUT, exited.wait_for(|exited| *exited))
@@ -142,21 +143,7 @@ async fn pump(
     let mut tries = 0;
     loop {
         let has_exited = *exited.borrow();
-        // A terminal's output is not framed, so timestamps could not be separated from it.
-        let timestamps = !files.terminal;
-        let options = LogsOptions {
-            timestamps,
-            follow: !has_exited,
-            stdout: true,
-            stderr: true,
-            ..LogsOptions::default()
-        };
-        let known = [(false, &files.out), (true, &files.err)].map(|(is_error, file)| {
-            let shared = target.shared(is_error);
-            shared.map_or_else(|| file.end(), |log| log.stored(is_error))
-        });
-        let stream = client.docker.logs(&target.name, Some(options));
-        let complete = files.take(Box::pin(stream), known, timestamps).await;
+        let complete = files.take_log(&client, !has_exited).await.is_ok();
         tries += u32::from(has_exited);
         if has_exited && (complete || tries == MAX_LOG_ATTEMPTS) {
             return files.problem;
@@ -170,6 +157,23 @@ async fn has_terminal(client: &RuntimeClient, name: &str) -> bool {
     let inspected = client.docker.inspect_container(name, None).await;
     let config = inspected.ok().and_then(|container| container.config);
     config.and_then(|config| config.tty) == Some(true)
+}
+
+/// A stream from the runtime broke before its end.
+struct Interrupted;
+
+impl From<Error> for Interrupted {
+    fn from(_: Error) -> Self {
+        Self
+    }
+}
+
+/// A part of a container's output.
+struct Message<'a> {
+    is_error: bool,
+    /// The time in the runtime's log, in milliseconds since 1970.
+    at_ms: Option<u64>,
+    bytes: &'a [u8],
 }
 
 /// The files of both streams.
@@ -194,33 +198,119 @@ impl<'a> Files<'a> {
         })
     }
 
-    /// Stores the stream, skipping the first `known` bytes of stdout and stderr. With `timestamps`, each message starts
-    /// with its time. Returns false if the stream was interrupted.
+    /// Stores the part of the runtime's log that is new.
+    async fn take_log(&mut self, client: &RuntimeClient, follow: bool) -> Result<(), Interrupted> {
+        // A terminal's output is not framed, so timestamps could not be separated from it.
+        let timestamps = !self.terminal;
+        let name = &self.target.name;
+        let open = |follow| {
+            let options = LogsOptions {
+                timestamps,
+                follow,
+                stdout: true,
+                stderr: true,
+                ..LogsOptions::default()
+            };
+            client.docker.logs(name, Some(options)).boxed()
+        };
+        let stored = [self.stored(false).await, self.stored(true).await];
+        if stored.iter().all(|stream| stream.length == 0) {
+            return self.take(open(follow), [0, 0], timestamps).await;
+        }
+
+        let mut search = Search::new(stored);
+        let mut searched = open(false);
+        let mut first = None;
+        while let Some(part) = searched.next().await {
+            let part = part?;
+            let message = self.message(&part, timestamps)?;
+            search.read(message.is_error, message.at_ms, message.bytes);
+            first.get_or_insert(part);
+        }
+        let Resumption { skipped, has_gap } = search.finish();
+
+        let mut log = open(follow);
+        let Some(oldest) = log.next().await.transpose()? else {
+            return Ok(());
+        };
+        if skipped != [0, 0] && first.is_some_and(|first| first != oldest) {
+            // The runtime has rotated its log since the search.
+            return Err(Interrupted);
+        }
+        if has_gap {
+            self.mark_gap().await;
+        }
+        let log = stream::iter([Ok(oldest)]).chain(log).boxed();
+        self.take(log, skipped, timestamps).await
+    }
+
+    async fn stored(&self, is_error: bool) -> Stored {
+        let location = self.target.location(is_error);
+        if let Some(log) = self.target.shared(is_error) {
+            let tail = Tail {
+                bytes: Vec::new(),
+                at_ms: log.written_ms(self.target).await,
+            };
+            let length = log.stored(is_error);
+            return Stored { length, tail };
+        }
+        let file = if is_error { &self.err } else { &self.out };
+        Stored {
+            length: file.end(),
+            tail: file.tail(location),
+        }
+    }
+
+    /// Records a gap in each stream that has had output.
+    async fn mark_gap(&mut self) {
+        for (is_error, file) in [(false, &mut self.out), (true, &mut self.err)] {
+            match self.target.shared(is_error) {
+                Some(log) if log.stored(is_error) > 0 => log.mark_gap(self.target).await,
+                None if file.end() > 0 => file.mark_gap(self.target.location(is_error)),
+                _ => {}
+            }
+        }
+    }
+
+    /// Stores the stream, without the first `skipped` bytes of stdout and stderr.
     async fn take(
         &mut self,
         mut stream: OutputStream,
-        mut known: [u64; 2],
+        mut skipped: [u64; 2],
         timestamps: bool,
-    ) -> bool {
+    ) -> Result<(), Interrupted> {
         while let Some(part) = stream.next().await {
-            let (is_error, bytes) = match &part {
-                Ok(LogOutput::StdOut { message }) => (false, message),
-                Ok(LogOutput::StdErr { message }) => (true, message),
-                // A terminal merges both streams. Without one, this variant is a truncated frame.
-                Ok(LogOutput::Console { message }) if self.terminal => (false, message),
-                Ok(_) | Err(_) => return false,
-            };
-            let timed = timestamps.then(|| split_timestamp(bytes)).flatten();
-            let (at_ms, bytes) = timed.unwrap_or_else(|| (clock::now_ms(), &bytes[..]));
-            let known = &mut known[usize::from(is_error)];
-            let skipped = (bytes.len() as u64).min(*known);
-            *known -= skipped;
-            let new = usize::try_from(skipped)
-                .ok()
-                .and_then(|skipped| bytes.get(skipped..));
-            self.keep(is_error, at_ms, new.unwrap_or_default()).await;
+            let part = part?;
+            let message = self.message(&part, timestamps)?;
+            let left = &mut skipped[usize::from(message.is_error)];
+            let known = usize::try_from(*left).unwrap_or(usize::MAX);
+            *left = left.saturating_sub(message.bytes.len() as u64);
+            let new = message.bytes.get(known..).unwrap_or_default();
+            let at_ms = message.at_ms.unwrap_or_else(clock::now_ms);
+            self.keep(message.is_error, at_ms, new).await;
         }
-        true
+        Ok(())
+    }
+
+    /// Decodes a part of a stream. With `timestamps`, it starts with its time.
+    fn message<'p>(
+        &self,
+        part: &'p LogOutput,
+        timestamps: bool,
+    ) -> Result<Message<'p>, Interrupted> {
+        let (is_error, bytes) = match part {
+            LogOutput::StdOut { message } => (false, message),
+            LogOutput::StdErr { message } => (true, message),
+            // A terminal merges both streams. Without one, this variant is a truncated frame.
+            LogOutput::Console { message } if self.terminal => (false, message),
+            LogOutput::Console { .. } | LogOutput::StdIn { .. } => return Err(Interrupted),
+        };
+        let (at_ms, output) = timestamps.then(|| split_timestamp(bytes)).flatten().unzip();
+        Ok(Message {
+            is_error,
+            at_ms,
+            bytes: output.unwrap_or(bytes),
+        })
     }
 
     async fn keep(&mut self, is_error: bool, at_ms: u64, bytes: &[u8]) {

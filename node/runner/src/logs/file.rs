@@ -3,7 +3,7 @@
 //! instead.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,6 +21,8 @@ const MIN_LIMIT: u64 = 1 << 10;
 const MIN_FREE_SPACE: u64 = 1 << 20;
 /// How long the output of an attached task waits for a reader to connect.
 const READER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of bytes in a [`Tail`].
+const MAX_TAIL: u64 = 64 << 10;
 
 /// Identifies a log: the root directory, the placement and the stream.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +58,28 @@ pub struct WriteOutcome {
     pub taken: usize,
     /// The error that caused output to be lost, if any.
     pub problem: Option<io::Error>,
+}
+
+/// The end of a stream.
+#[derive(Debug, Default)]
+pub struct Tail {
+    /// The last bytes.
+    pub bytes: Vec<u8>,
+    /// The time of the last write, in milliseconds since 1970.
+    pub at_ms: u64,
+}
+
+impl Tail {
+    /// The last `count` bytes of a file.
+    fn read(path: &Path, count: u64) -> io::Result<Self> {
+        let mut file = File::open(path)?;
+        let meta = file.metadata()?;
+        file.seek(SeekFrom::Start(meta.len().saturating_sub(count)))?;
+        let mut bytes = Vec::new();
+        file.take(count).read_to_end(&mut bytes)?;
+        let at_ms = clock::unix_ms(meta.modified()?);
+        Ok(Self { bytes, at_ms })
+    }
 }
 
 /// The current and the rotated file of one stream.
@@ -109,6 +133,27 @@ impl LogFile {
     /// The stream's total length so far.
     pub const fn end(&self) -> u64 {
         self.begin + self.size + self.lost
+    }
+
+    /// The end of the output that is on disk, since the last gap. A file that cannot be read counts as empty.
+    pub fn tail(&self, location: LogLocation<'_>) -> Tail {
+        let path = location.path();
+        let newer = Tail::read(&path, MAX_TAIL).unwrap_or_default();
+        let missing = MAX_TAIL.saturating_sub(self.size);
+        let mut older = Tail::read(&paths::rotated(&path), missing).unwrap_or_default();
+        let extent = Extent::read(&path).ok().flatten().unwrap_or_default();
+        if self.size > 0 && extent.older_at + self.rotated != self.begin {
+            older.bytes.clear();
+        }
+        Tail {
+            bytes: [older.bytes, newer.bytes].concat(),
+            at_ms: newer.at_ms.max(older.at_ms),
+        }
+    }
+
+    /// Records that an unknown amount of output is missing here. It counts as one byte.
+    pub fn mark_gap(&mut self, location: LogLocation<'_>) {
+        self.lose(1, location);
     }
 
     /// Appends bytes. Bytes that cannot be written are counted as lost. The error is returned once, until a write

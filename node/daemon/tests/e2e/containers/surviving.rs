@@ -440,3 +440,64 @@ async fn output_continues_after_a_manual_container_restart() {
     assert_eq!(output, "before\nbefore\nafter\n");
     runtime.end(world).await;
 }
+
+/// A shell command that writes 100 bytes per line.
+fn filler(lines: u32) -> String {
+    format!("busybox yes $(busybox printf %099d 0) | busybox head -n {lines}")
+}
+
+/// Starts a container that runs `before`, and stops its daemon. Then the container runs `meanwhile` and exits, and the
+/// daemon returns. Returns the job.
+async fn write_across_a_restart(
+    runtime: &mut Runtime,
+    world: &mut World,
+    before: &str,
+    meanwhile: &str,
+) -> String {
+    let node = runtime.node(world, 0).await;
+    let mut request = gated_job(runtime, world);
+    let script = request.command.last_mut().unwrap();
+    *script = format!("{before}; {script}").replace("echo after", meanwhile);
+    let job = world.client(0).submit(&request).await.unwrap().job;
+    until("the output is stored", SOON, async || {
+        let last = world.cli(0, &["logs", "-n", "1", &job]).await.out;
+        (last == "before\n").then_some(()).ok_or(last)
+    })
+    .await;
+    world.noted(0).await;
+    world.fleet.kill(0, true);
+    open_gate(world);
+    docker(&["wait", &Runtime::containers(&node)[0]]).unwrap();
+    world.boot(0).await;
+    world.over(0, &job).await;
+    job
+}
+
+#[tokio::test]
+async fn output_continues_after_a_daemon_restart_when_the_runtime_has_rotated_its_log() {
+    let Some(mut runtime) = Runtime::get() else {
+        return;
+    };
+    let mut world = World::of(1).await;
+    let before = format!("echo early >&2; {}; echo filled", filler(120_000));
+    let meanwhile = "echo after; echo late >&2";
+    let job = write_across_a_restart(&mut runtime, &mut world, &before, meanwhile).await;
+    let last = world.cli(0, &["logs", "-n", "3", &job]).await;
+    assert_eq!(last.out, "filled\nbefore\nafter\n");
+    assert_eq!(last.err, "early\nlate\n");
+    runtime.end(world).await;
+}
+
+#[tokio::test]
+async fn output_that_the_runtime_discarded_while_the_daemon_was_down_is_reported() {
+    let Some(mut runtime) = Runtime::get() else {
+        return;
+    };
+    let mut world = World::with(1, &["--output-limit", "64MiB"]).await;
+    let meanwhile = format!("{}; echo after", filler(120_000));
+    let job = write_across_a_restart(&mut runtime, &mut world, "true", &meanwhile).await;
+    let all = world.cli(0, &["logs", &job]).await;
+    assert!(all.out.starts_with("before\n") && all.out.ends_with("0\nafter\n"));
+    assert!(all.err.contains("is missing"), "{}", all.err);
+    runtime.end(world).await;
+}
