@@ -93,10 +93,11 @@ pub(crate) fn name_of(addr: &Multiaddr) -> Option<(String, u16)> {
     }
 }
 
-/// Resolves an address that has a host name, with the operating system's resolver. The result is never empty.
+/// Resolves an address that has a host name. The result is never empty.
 pub(crate) async fn resolve(addr: &Multiaddr) -> Result<Vec<Multiaddr>, String> {
-    let target = name_of(addr).ok_or("it has no host name")?;
-    let found = timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(target))
+    let (name, port) = name_of(addr).ok_or("it has no host name")?;
+    let target = format!("{name}:{port}");
+    let found = timeout(RESOLVE_TIMEOUT, starling_lookup::resolve(&target))
         .await
         .map_err(|_| format!("no answer within {}s", RESOLVE_TIMEOUT.as_secs()))?
         .map_err(|error| error.to_string())?;
@@ -106,6 +107,7 @@ pub(crate) async fn resolve(addr: &Multiaddr) -> Result<Vec<Multiaddr>, String> 
         _ => true,
     };
     let addrs: Vec<Multiaddr> = found
+        .into_iter()
         .filter(|socket| is_wanted(socket.ip()) && addr::is_dialable(socket.ip()))
         .map(|socket| Multiaddr::from(socket.ip()).with(Protocol::Tcp(socket.port())))
         .take(ADDRS_PER_NAME)

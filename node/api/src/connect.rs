@@ -136,7 +136,7 @@ impl Connection {
                 Ok((Self::Unix(stream), "localhost".to_owned()))
             }
             Target::Tcp { addr, .. } => {
-                let stream = TcpStream::connect(addr.as_str()).await?;
+                let stream = starling_lookup::connect(addr).await?;
                 stream.set_nodelay(true)?;
                 // Send the IP address: to prevent DNS rebinding, the daemon accepts no host name except localhost.
                 let host = stream.peer_addr()?.to_string();

@@ -206,7 +206,7 @@ async fn handshake(
     address: &str,
 ) -> io::Result<(tokio_rustls::client::TlsStream<TcpStream>, String)> {
     let config = tls::client_config(credential).map_err(io::Error::other)?;
-    let stream = TcpStream::connect(address).await?;
+    let stream = starling_lookup::connect(address).await?;
     stream.set_nodelay(true)?;
     let name = ServerName::from(stream.peer_addr()?.ip());
     let connector = TlsConnector::from(Arc::new(config));

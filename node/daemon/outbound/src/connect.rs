@@ -2,13 +2,17 @@
 
 use std::error::Error;
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::{io, vec};
 
 use futures::future::BoxFuture;
 use hyper::Uri;
 use hyper::rt::{Read, Write};
 use hyper_rustls::{ConfigBuilderExt as _, HttpsConnector};
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::proxy::{SocksV4, SocksV5, Tunnel};
 use hyper_util::client::proxy::matcher::Intercept;
 use rustls::crypto::ring;
@@ -26,6 +30,25 @@ type Connecting = BoxFuture<'static, Result<Box<dyn Stream>, BoxError>>;
 pub(crate) trait Stream: Read + Write + Unpin + Send {}
 
 impl<T: Read + Write + Unpin + Send> Stream for T {}
+
+/// Resolves host names for the connector, which adds the port.
+#[derive(Clone, Copy)]
+struct Resolver;
+
+impl Service<Name> for Resolver {
+    type Response = vec::IntoIter<SocketAddr>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        let address = format!("{name}:0");
+        Box::pin(async move { Ok(starling_lookup::resolve(&address).await?.into_iter()) })
+    }
+}
 
 /// A TLS configuration that trusts the system's certificates. Reads files.
 pub(crate) fn system_tls() -> Result<ClientConfig, HttpError> {
@@ -71,7 +94,7 @@ pub(crate) async fn open(
 }
 
 fn route(origin: Uri, proxy: Option<Intercept>, tls: Arc<ClientConfig>) -> Connecting {
-    let mut tcp = HttpConnector::new();
+    let mut tcp = HttpConnector::new_with_resolver(Resolver);
     tcp.enforce_http(false);
     let Some(proxy) = proxy else {
         return call(HttpsConnector::from((tcp, tls)), origin);

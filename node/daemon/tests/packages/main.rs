@@ -5,6 +5,7 @@
 mod fleet;
 mod guest;
 mod image;
+mod lookups;
 mod manual;
 mod service;
 mod simulator;

@@ -9,7 +9,7 @@ use serde_json::json;
 use starling_exec::logs::Stream;
 use starling_outbound::HttpError;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UdpSocket, lookup_host};
+use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
 use super::queue::Line;
@@ -113,7 +113,7 @@ impl Receiver {
 
 /// Syslog has no acknowledgements. Each batch therefore has its own connection, which the server closes once it has read it.
 async fn send_stream(address: &str, messages: Vec<String>) -> io::Result<()> {
-    let mut stream = TcpStream::connect(address).await?;
+    let mut stream = starling_lookup::connect(address).await?;
     let framed = String::from_iter(
         messages
             .iter()
@@ -130,10 +130,8 @@ async fn send_stream(address: &str, messages: Vec<String>) -> io::Result<()> {
 }
 
 async fn send_datagrams(address: &str, messages: Vec<String>) -> io::Result<()> {
-    let peer = lookup_host(address)
-        .await?
-        .next()
-        .ok_or(io::ErrorKind::NotFound)?;
+    let found = starling_lookup::resolve(address).await?;
+    let peer = *found.first().ok_or(io::ErrorKind::NotFound)?;
     let any: IpAddr = if peer.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {

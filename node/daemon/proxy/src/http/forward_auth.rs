@@ -10,7 +10,6 @@ use hyper::http::request;
 use hyper::{Request, Response, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use starling_wire::route::{ForwardAuth, SIGN_IN};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::either::Either;
 
@@ -127,7 +126,10 @@ async fn ask<S: Site>(
         None if !host.contains(['.', ':']) && host != "localhost" => {
             return Err(io::Error::other(format!("no task of {host} is ready")));
         }
-        None => Either::Right(TcpStream::connect((host, port)).await?),
+        None => {
+            let address = format!("{}:{port}", authority.host());
+            Either::Right(starling_lookup::connect(&address).await?)
+        }
     };
     let query = url.query().map(|query| format!("?{query}"));
     let target = format!("{}{}", url.path(), query.unwrap_or_default());
