@@ -5,6 +5,7 @@ mod ahead;
 mod live;
 mod pairs;
 mod ranking;
+mod released_programs;
 mod scenarios;
 mod snapshots;
 mod targets;

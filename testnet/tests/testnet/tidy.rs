@@ -100,7 +100,7 @@ fn sources(dir: &Path) -> Vec<PathBuf> {
         };
         for entry in entries {
             let path = entry.unwrap().path();
-            if path.is_dir() && !path.ends_with("target") && !path.ends_with("witness") {
+            if path.is_dir() && !path.ends_with("target") {
                 open.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 found.push(path);
@@ -156,8 +156,7 @@ fn dependencies_point_one_way() {
         .unwrap()
         .matches(',')
         .count();
-    // The witness uses all stable packages, and none uses it.
-    assert_eq!(members - 1, ARROWS.len(), "add the new package to ARROWS");
+    assert_eq!(members, ARROWS.len(), "add the new package to ARROWS");
     for (package, heavy) in [
         ("jobfile", ["engine", "net"]),
         ("cli", ["engine", "net"]),

@@ -63,6 +63,7 @@ mod profile;
 mod progress;
 mod published_hosts;
 mod released;
+mod released_programs;
 mod removals;
 mod resizing;
 mod rust_client;
