@@ -1,5 +1,7 @@
 //! Planning and applying a file, and taking a project down.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -44,6 +46,25 @@ pub struct CheckRequest {
     pub jobs: Vec<crate::JobRequest>,
     /// Further projects whose jobs would be stopped.
     pub projects: Vec<String>,
+    /// The rest of the deployment. With it, the cluster also checks all that it would check when the jobs are submitted
+    /// and declared, so their files and secrets must be stored. Default: only validity and permissions are checked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutCheck>,
+}
+
+/// The changes of a deployment, besides the jobs that it submits.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RolloutCheck {
+    /// Positions of the jobs that update, scale or retarget a running job.
+    pub updates: Vec<usize>,
+    /// Full IDs of the jobs that are stopped first.
+    pub stops: Vec<String>,
+    /// The declaration of each project. In an error, their jobs are numbered after the submitted ones, in the order of the
+    /// projects' names.
+    pub declarations: BTreeMap<String, crate::Declaration>,
+    /// The new quota of each project whose quota changes first.
+    pub quotas: BTreeMap<String, BTreeMap<String, crate::Quantity>>,
 }
 
 /// The result of a check that has passed.

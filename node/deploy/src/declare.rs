@@ -37,6 +37,14 @@ pub(crate) fn is_declarable(job: &JobRequest) -> bool {
     .is_ok_and(|it| it.is_declarable())
 }
 
+/// Whether a job is changed by the declaration of its project.
+pub(crate) fn is_declared(job: &JobRequest, projects: &Projects) -> bool {
+    job.project
+        .as_ref()
+        .is_some_and(|project| projects.contains_key(project))
+        && is_declarable(job)
+}
+
 /// `None` if the daemon is older than the request.
 pub(crate) fn if_supported<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match result {
@@ -113,6 +121,61 @@ impl Rollout<'_> {
         Ok(projects)
     }
 
+    /// The declaration of a project with the jobs at these positions. The last one has all of them, and records a revision.
+    pub(crate) fn declaration(
+        &self,
+        plan: &Plan,
+        project: &String,
+        own: &[usize],
+        is_last: bool,
+        applied: &BTreeMap<usize, Applied>,
+    ) -> Declaration {
+        let all = &self.file.wanted.jobs;
+        let is_own = |job: &JobRequest| job.project.as_ref() == Some(project);
+        let mut declaration = Declaration::default();
+        for &at in own {
+            let (one, step, mut job) = (&all[at], &plan.steps[at], request(&all[at]));
+            // An update must wait for this run of a step, and not for an earlier one.
+            let steps = one
+                .after
+                .iter()
+                .filter(|it| it.condition == Condition::Succeeded && one.job.schedule.is_none());
+            let steps = steps
+                .filter_map(|it| position(all, one, &it.name))
+                .filter(|on| is_step(&all[*on].job));
+            job.after_jobs = steps
+                .filter_map(|on| applied.get(&on))
+                .map(|it| (it.name.clone(), it.job.clone()))
+                .collect();
+            declaration.jobs.push(job);
+            if step.action != Action::New
+                && !matches!(
+                    step.how,
+                    Some(UpdateStrategy::Updated | UpdateStrategy::Replaced)
+                )
+            {
+                declaration.keep_images.push(step.name.clone());
+            }
+        }
+        if is_last {
+            let files = self.file.files_of(project);
+            let is_small = files.iter().map(|it| it.text.len()).sum::<usize>() <= MAX_SOURCE;
+            declaration.source = Some(if is_small { files.to_vec() } else { Vec::new() });
+            declaration.stop = self
+                .file
+                .wanted
+                .off
+                .iter()
+                .filter(|it| is_own(&it.job))
+                .map(|it| it.name().to_owned())
+                .collect();
+            declaration.prune = plan.prunes;
+            declaration.commit.clone_from(&self.file.commit);
+            declaration.merges = self.file.bases.get(project).copied();
+        }
+        declaration
+    }
+
     /// Declares the jobs at these positions. The last call has all of them, and records a revision. An error comes with
     /// the position of the refused job.
     pub(crate) async fn declare(
@@ -130,48 +193,10 @@ impl Rollout<'_> {
                 .copied()
                 .filter(|at| is_own(&all[*at].job))
                 .collect();
-            let mut declaration = Declaration::default();
-            for &at in &own {
-                let (one, step, mut job) = (&all[at], &plan.steps[at], request(&all[at]));
-                // An update must wait for this run of a step, and not for an earlier one.
-                let steps = one.after.iter().filter(|it| {
-                    it.condition == Condition::Succeeded && one.job.schedule.is_none()
-                });
-                let steps = steps
-                    .filter_map(|it| position(all, one, &it.name))
-                    .filter(|on| is_step(&all[*on].job));
-                job.after_jobs = steps
-                    .filter_map(|on| applied.get(&on))
-                    .map(|it| (it.name.clone(), it.job.clone()))
-                    .collect();
-                declaration.jobs.push(job);
-                if step.action != Action::New
-                    && !matches!(
-                        step.how,
-                        Some(UpdateStrategy::Updated | UpdateStrategy::Replaced)
-                    )
-                {
-                    declaration.keep_images.push(step.name.clone());
-                }
-            }
-            if is_last {
-                let files = self.file.files_of(project);
-                let is_small = files.iter().map(|it| it.text.len()).sum::<usize>() <= MAX_SOURCE;
-                declaration.source = Some(if is_small { files.to_vec() } else { Vec::new() });
-                declaration.stop = self
-                    .file
-                    .wanted
-                    .off
-                    .iter()
-                    .filter(|it| is_own(&it.job))
-                    .map(|it| it.name().to_owned())
-                    .collect();
-                declaration.prune = plan.prunes;
-                declaration.commit.clone_from(&self.file.commit);
-                declaration.merges = self.file.bases.get(project).copied();
-            } else if own.is_empty() {
+            if own.is_empty() && !is_last {
                 continue;
             }
+            let declaration = self.declaration(plan, project, &own, is_last, applied);
             let declared = self.deployer.client.declare(project, &declaration).await;
             *state = declared.map_err(|mut error| {
                 (

@@ -39,11 +39,11 @@ pub fn amounts(amounts: &BTreeMap<String, u64>) -> String {
 /// A quota in a file that differs from the project's.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct QuotaChange {
-    project: String,
+    pub(crate) project: String,
     before: BTreeMap<String, u64>,
     after: BTreeMap<String, u64>,
     #[serde(skip)]
-    quota: Quota,
+    pub(crate) quota: Quota,
 }
 
 impl QuotaChange {

@@ -1,6 +1,7 @@
 //! Executes a plan. The services and schedules of a project are declared together. Other jobs, and all jobs in a cluster
 //! with older members, are changed one by one in file order.
 
+mod check;
 mod dependencies;
 
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use starling_jobfile::desired_jobs::DesiredJob;
 use starling_units::Backoff;
 use tokio::time::Instant;
 
-use crate::declare::is_declarable;
+use crate::declare::{is_declarable, is_declared};
 use crate::plan::pipeline::{earlier, order};
 use crate::plan::{Plan, Step, UpdateStrategy, is_scaled_to_zero};
 use crate::source::Source;
@@ -41,14 +42,17 @@ pub struct Rollout<'a> {
 }
 
 impl Rollout<'_> {
-    /// Executes the plan. If a job is rejected, the jobs that were newly created are stopped.
+    /// Executes the plan, unless the cluster would refuse a part of it. If a job is rejected nevertheless, because the
+    /// cluster has changed meanwhile, the jobs that were newly created are stopped.
     pub fn execute<'f>(
         &'f self,
         plan: &'f Plan,
     ) -> BoxFuture<'f, Result<Vec<Applied>, DeployError>> {
         Box::pin(async move {
             let wanted = &self.file.wanted.jobs;
+            let order = order(wanted)?;
             let mut projects = self.declarable_projects(plan).await?;
+            self.check(plan, &projects).await?;
             for quota in &plan.quotas {
                 quota.apply(self.deployer).await?;
             }
@@ -79,16 +83,10 @@ impl Rollout<'_> {
             let (mut applied, mut declared) = (BTreeMap::new(), Vec::new());
             let list =
                 |applied: &BTreeMap<usize, Applied>| applied.values().cloned().collect::<Vec<_>>();
-            for at in order(wanted)? {
+            for at in order {
                 let (one, step) = (&wanted[at], &plan.steps[at]);
                 self.stop_predecessors(plan, at).await?;
-                if one
-                    .job
-                    .project
-                    .as_ref()
-                    .is_some_and(|it| projects.contains_key(it))
-                    && is_declarable(&one.job)
-                {
+                if is_declared(&one.job, &projects) {
                     if let (Some(job), Some(before)) = (&step.job, &step.before)
                         && !is_declarable(before)
                     {
@@ -402,11 +400,7 @@ impl Rollout<'_> {
                 self.restore_previous(&step.name, step).await;
             }
         }
-        let error = self.file.located(at, error);
-        self.deployer.note(&format!(
-            "{} was rejected",
-            named(at, &self.file.wanted.jobs[at])
-        ));
+        let error = self.rejected(at, error);
         let new: Vec<_> = applied
             .iter()
             .filter(|one| one.action == Action::New)
@@ -419,7 +413,14 @@ impl Rollout<'_> {
                     .note(&format!("cannot stop job {}: {error}", one.job)),
             }
         }
-        DeployError::Client(error)
+        error
+    }
+
+    /// Reports the job that the cluster has refused, and adds its place in the file to the error.
+    fn rejected(&self, at: usize, error: ClientError) -> DeployError {
+        let job = named(at, &self.file.wanted.jobs[at]);
+        self.deployer.note(&format!("{job} was rejected"));
+        self.file.located(at, error).into()
     }
 }
 

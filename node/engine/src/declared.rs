@@ -2,6 +2,7 @@
 //! `owner::reconciler` carries the plan out.
 
 mod automatic;
+mod check;
 mod goal;
 pub(crate) mod plan;
 mod rows;
@@ -18,6 +19,7 @@ use starling_wire::{JobId, JobSpec, StaticHash, Time};
 use crate::effect::Save;
 use crate::saved;
 use crate::table::{Row, Table};
+pub use check::{Check, Subject};
 pub use goal::{Goal, Progress};
 pub(crate) use rows::{BUCKETS, Key, definition_row, rank};
 pub(crate) use writes::Writer;

@@ -1,16 +1,21 @@
 //! Declarations of projects: prepares definitions for the engine, and answers from its table.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use starling_api::{ApiError, DeclaredProject, DeclaredState, RevisionView, codes};
+use starling_api::{ApiError, DeclaredProject, DeclaredState, RevisionView, SetProject, codes};
 use starling_content::Hold;
-use starling_engine::declared::{Apply, Change, Edit, Progress, Provenance, name_of};
+use starling_engine::declared::{
+    Apply, Change, Check, Edit, Progress, Provenance, Subject, name_of,
+};
 use starling_engine::{Engine, Step};
 use starling_http::backend::projects::{
-    HostReservation, ProjectChange, ProjectHost, Projects, Response, about_job,
+    HostReservation, ProjectChange, ProjectHost, Projects, Proposal, Response, about_job,
 };
-use starling_request::{request_from_spec, spec_from_request};
+use starling_placement::Amounts;
+use starling_placement::fairness::DEFAULT_WEIGHT;
+use starling_request::{project_settings, request_from_spec, spec_from_request};
 use starling_views::declared as views;
 use starling_wire::declared::{Name, Transition};
 use starling_wire::{Digest, JobId, JobSpec};
@@ -67,6 +72,10 @@ impl Projects for Cluster {
 
     fn declare(&self, change: ProjectChange) -> Response<'_, DeclaredProject> {
         Box::pin(self.apply_change(change))
+    }
+
+    fn check(&self, proposal: Proposal) -> Response<'_, ()> {
+        Box::pin(self.check_proposal(proposal))
     }
 
     fn stop_project(&self, project: String) -> Response<'_, DeclaredProject> {
@@ -139,15 +148,107 @@ impl Cluster {
         })
     }
 
-    async fn apply_change(&self, mut change: ProjectChange) -> Result<DeclaredProject, ApiError> {
+    /// Asks the engine whether it would accept a command.
+    pub(crate) async fn check_command(
+        &self,
+        subject: Subject,
+        quota: Option<&Amounts>,
+    ) -> Result<(), ApiError> {
+        let check = Box::new(Check {
+            subject,
+            quota: quota.cloned(),
+        });
+        let reply = self
+            .local
+            .handle
+            .step(|request| Step::Check(request, check));
+        reply.await.map(drop)
+    }
+
+    async fn check_proposal(&self, proposal: Proposal) -> Result<(), ApiError> {
+        let Proposal {
+            jobs,
+            updates,
+            stops,
+            changes,
+            quotas: requested,
+        } = proposal;
+        let mut quotas = BTreeMap::new();
+        for (name, quota) in requested {
+            let mut change = SetProject::default();
+            (change.name, change.quota) = (name, quota);
+            let (_, quota) = project_settings(&change, (DEFAULT_WEIGHT, &Amounts::default()))?;
+            quotas.insert(change.name, quota);
+        }
+        let (mut first, mut new_jobs, mut tasks) = (jobs.len(), 0, 0);
+        for (at, mut spec) in jobs.into_iter().enumerate() {
+            let (is_update, quota) = (updates.contains(&at), quotas.get(&spec.project));
+            let check = async {
+                self.local.secrets.pin(&mut spec).await?;
+                self.resolve_image(&mut spec).await;
+                self.contents.check_files(&spec).await?;
+                let count = spec.count as usize;
+                self.check_command(
+                    Subject::Job {
+                        spec: Box::new(spec),
+                        is_update,
+                    },
+                    quota,
+                )
+                .await?;
+                if is_update {
+                    return Ok(());
+                }
+                new_jobs += 1;
+                tasks += count;
+                self.check_command(
+                    Subject::Space {
+                        jobs: new_jobs,
+                        tasks,
+                        stops: stops.clone(),
+                    },
+                    None,
+                )
+                .await
+            };
+            check.await.map_err(|error| about_job(at, error))?;
+        }
+        for mut change in changes {
+            let quota = quotas.get(&change.project);
+            let prepared = self.prepare_all(&mut change, quota, first).await?;
+            first += prepared.len();
+            if change.commit.is_some() {
+                self.require_follow(&change.project).await?;
+            }
+            self.check_base(&change.project, change.merges, change.source)
+                .await?;
+            let apply = Apply {
+                project: change.project,
+                jobs: prepared.into_iter().map(|one| one.spec).collect(),
+                stopped: change.stop,
+                prunes: change.prune,
+                provenance: None,
+            };
+            self.check_command(Subject::Apply(apply), quota).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes the jobs out of a change, and prepares them. Errors number them from `first`.
+    async fn prepare_all(
+        &self,
+        change: &mut ProjectChange,
+        quota: Option<&Amounts>,
+        first: usize,
+    ) -> Result<Vec<Prepared>, ApiError> {
         let jobs = stream::iter(std::mem::take(&mut change.jobs).into_iter().enumerate()).map(
             |(at, spec)| {
-                let (change, name) = (&change, spec.name.clone());
+                let (change, name) = (&*change, spec.name.clone());
                 async move {
-                    self.prepare(spec, change)
+                    self.prepare(spec, change, quota)
                         .await
                         .map_err(|mut error| match change.restores {
-                            None => about_job(at, error),
+                            None => about_job(first + at, error),
                             Some(_) => {
                                 error.message = format!("cannot restore {name}: {}", error.message);
                                 error.with_remedy(
@@ -158,7 +259,11 @@ impl Cluster {
                 }
             },
         );
-        let prepared: Vec<Prepared> = jobs.buffered(CONCURRENT_JOBS).try_collect().await?;
+        jobs.buffered(CONCURRENT_JOBS).try_collect().await
+    }
+
+    async fn apply_change(&self, mut change: ProjectChange) -> Result<DeclaredProject, ApiError> {
+        let prepared = self.prepare_all(&mut change, None, 0).await?;
         let ProjectChange {
             project,
             stop,
@@ -250,6 +355,7 @@ impl Cluster {
         &self,
         mut spec: JobSpec,
         change: &ProjectChange,
+        quota: Option<&Amounts>,
     ) -> Result<Prepared, ApiError> {
         let (mut is_running, mut warnings, mut holds) = (false, Vec::new(), Vec::new());
         if change.keep_images.contains(&spec.name) {
@@ -262,10 +368,7 @@ impl Cluster {
             }
             holds = self.contents.check_files(&spec).await?;
         }
-        let checked = Box::new(spec.clone());
-        self.local
-            .handle
-            .step(|request| Step::Check(request, checked))
+        self.check_command(Subject::Definition(Box::new(spec.clone())), quota)
             .await?;
         Ok(Prepared {
             spec,

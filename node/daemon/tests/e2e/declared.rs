@@ -293,3 +293,107 @@ async fn an_apply_outlasts_a_restart_of_its_daemon() {
     world.cli(0, &["down", "home"]).await.ok();
     world.end().await;
 }
+
+#[tokio::test]
+async fn a_refused_file_stops_no_job() {
+    let world = World::of(1).await;
+    let once = |name: &str, version: u32, more: &str| {
+        service(&world, name, version, more)
+            .replace("restart = 'always'\nupdate = { watch = '100ms' }\n", "")
+    };
+    let file = write(
+        &world,
+        &(service(&world, "web", 1, "") + &once("batch", 1, "")),
+    );
+    let apply = ["apply", "--prune", "--detach", "-f", &file];
+    world.cli(0, &apply).await.ok();
+    processes_are(&world, &["batch-1", "web-1"]).await;
+    world
+        .cli(0, &["project", "set", "home", "--quota", "memory=300MiB"])
+        .await
+        .ok();
+    let states = async || {
+        let jobs = world.client(0).jobs().await.unwrap().items;
+        Vec::from_iter(jobs.into_iter().map(|job| (job.id, job.state)))
+    };
+    let before = states().await;
+    for (keys, cause) in [
+        ("memory = '900GiB'", "memory"),
+        ("constraints = ['name=none']", "name=none"),
+        ("memory = '301MiB'", "quota"),
+        ("secrets = ['absent@1-5f0c21ab']", "absent"),
+    ] {
+        // A renamed service, a renamed job, a job that is replaced, and a job that becomes a service.
+        for text in [
+            service(&world, "site", 2, keys),
+            once("other", 2, keys),
+            service(&world, "web", 2, "") + &once("batch", 2, keys),
+            service(&world, "batch", 2, keys),
+        ] {
+            write(&world, &text);
+            let error = world.cli(0, &apply).await.fails(1);
+            assert!(error.contains(cause), "{error}");
+            assert_eq!(states().await, before, "{text}");
+        }
+    }
+    write(
+        &world,
+        &service(
+            &world,
+            "site",
+            2,
+            "expose = [8080]\naddress = '203.0.113.9'",
+        ),
+    );
+    assert!(
+        world
+            .cli(0, &apply)
+            .await
+            .fails(1)
+            .contains("job site was rejected")
+    );
+    assert_eq!(states().await, before);
+
+    write(&world, &service(&world, "site", 2, ""));
+    world.cli(0, &apply).await.ok();
+    assert_eq!(processes_are(&world, &["site-2"]).await, 3);
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_renamed_service_takes_over_the_port_and_the_route() {
+    let world = World::of(1).await;
+    let port = starling_testing::free_port();
+    let keys = format!("expose = [{port}]\npublish = ['shop.example={port}']");
+    for name in ["web", "site"] {
+        let file = write(&world, &service(&world, name, 1, &keys));
+        world
+            .cli(0, &["apply", "--prune", "--detach", "-f", &file])
+            .await
+            .ok();
+        processes_are(&world, &[&format!("{name}-1")]).await;
+    }
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_check_uses_the_quota_that_the_file_sets() {
+    let world = World::of(1).await;
+    world
+        .cli(0, &["project", "set", "home", "--quota", "memory=10MiB"])
+        .await
+        .ok();
+    for (quota, is_accepted) in [("30MiB", true), ("15MiB", false)] {
+        let job = serde_json::json!({"project": "home", "name": "web", "command": ["true"], "restart": "always", "memory": "20MiB"});
+        let rollout = serde_json::json!({"declarations": {"home": {"jobs": [job]}}, "quotas": {"home": {"memory": quota}}});
+        let request = serde_json::from_value(serde_json::json!({"rollout": rollout})).unwrap();
+        let checked = world.client(0).check(&request).await;
+        assert_eq!(checked.is_ok(), is_accepted, "{checked:?}");
+    }
+    assert_eq!(
+        world.client(0).projects().await.unwrap().items[0].quota["memory"],
+        10 << 20
+    );
+    assert_eq!(world.client(0).jobs().await.unwrap().items, []);
+    world.end().await;
+}

@@ -10,7 +10,7 @@ use starling_wire::{JobId, JobSpec, NodeId, Time};
 use super::Engine;
 use crate::addresses::AddressInput;
 use crate::context::context;
-use crate::declared::{Change, Declarations};
+use crate::declared::{Change, Check, Declarations};
 use crate::effect::{CommandError, Effect, Effects, Reply};
 use crate::input::RequestId;
 use crate::owner::declares;
@@ -23,8 +23,8 @@ use crate::versions::knows_v11;
 pub enum Step {
     /// A user's command. It is answered by [`Effect::Reply`].
     Declare(RequestId, Change),
-    /// Asks whether a definition would be accepted. It is answered in the same way.
-    Check(RequestId, Box<JobSpec>),
+    /// Asks whether a command would be accepted. It is answered in the same way.
+    Check(RequestId, Box<Check>),
     /// The end of one of [`Engine::fetches`].
     Fetched(JobId, Result<(), String>),
     /// Deletes the record of a finished job. It is answered by [`Effect::Reply`].
@@ -71,9 +71,12 @@ impl Engine {
                 .declare(request, change, &mut ctx)
                 .err()
                 .map(|it| (request, Err(it))),
-            Step::Check(request, spec) => Some((
+            Step::Check(request, _) if host.is_leaving() => {
+                Some((request, Err(CommandError::Leaving)))
+            }
+            Step::Check(request, check) => Some((
                 request,
-                owner.check_definition(&spec, &ctx).map(|_| Reply::Done),
+                owner.check_command(*check, &ctx).map(|()| Reply::Done),
             )),
             Step::Remove(request, job) => {
                 let reply = owner.remove_result(job, &mut ctx);

@@ -1,9 +1,11 @@
 //! The daemon's side of the routes for declarations, and of the hosts that projects publish.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use futures::future::BoxFuture;
-use starling_api::{ApiError, DeclaredProject, NodeRef, RevisionView};
+use starling_api::{ApiError, DeclaredProject, NodeRef, Quantity, RevisionView};
 use starling_spec::JobSpec;
-use starling_types::Digest;
+use starling_types::{Digest, JobId};
 
 pub type Response<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
 
@@ -23,6 +25,21 @@ pub struct ProjectChange {
     /// The revision from which the jobs are. They have their images already.
     pub restores: Option<u32>,
     pub commit: Option<String>,
+}
+
+/// A deployment whose jobs have passed the checks of validity and permissions.
+#[derive(Debug, Default)]
+pub struct Proposal {
+    /// The jobs that are submitted one by one.
+    pub jobs: Vec<JobSpec>,
+    /// Positions of those that change a running job in place.
+    pub updates: BTreeSet<usize>,
+    /// The jobs that are stopped first.
+    pub stops: Vec<JobId>,
+    /// In an error, their jobs are numbered after `jobs`.
+    pub changes: Vec<ProjectChange>,
+    /// The quotas that are set first, by project.
+    pub quotas: BTreeMap<String, BTreeMap<String, Quantity>>,
 }
 
 /// A project, and a host that it publishes.
@@ -47,6 +64,8 @@ pub struct HostReservation {
 pub trait Projects: Send + Sync {
     fn declared(&self, project: String) -> Response<'_, DeclaredProject>;
     fn declare(&self, change: ProjectChange) -> Response<'_, DeclaredProject>;
+    /// Fails as a part of the deployment would, and changes nothing.
+    fn check(&self, proposal: Proposal) -> Response<'_, ()>;
     fn stop_project(&self, project: String) -> Response<'_, DeclaredProject>;
     fn history(&self, project: String) -> Response<'_, Vec<RevisionView>>;
     /// The change that returns to a revision, without an author.

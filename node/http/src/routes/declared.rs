@@ -5,7 +5,7 @@ use axum::extract::State;
 use starling_api::{
     Answer, ApiError, Declaration, DeclaredProject, RevisionRef, RevisionView, SourceFile, codes,
 };
-use starling_content::pack_bytes;
+use starling_content::{Packed, pack_bytes};
 use starling_request::spec_from_request;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -32,6 +32,59 @@ fn projects<'a>(app: &'a App, name: &str) -> Result<&'a dyn Projects, ApiError> 
     app.backend
         .declarations()
         .ok_or_else(|| ApiError::new(codes::NOT_FOUND, "this server stores no declarations"))
+}
+
+/// Packs the files of a revision for the content store, if there are any.
+pub(super) async fn pack_source(
+    files: Option<Vec<SourceFile>>,
+) -> Result<Option<Packed>, ApiError> {
+    let Some(files) = files.filter(|files| !files.is_empty()) else {
+        return Ok(None);
+    };
+    let bytes =
+        serde_json::to_vec(&files).map_err(|error| ApiError::internal(error.to_string()))?;
+    let packed = tokio::task::spawn_blocking(move || pack_bytes(bytes)).await;
+    packed
+        .map(Some)
+        .map_err(|error| ApiError::internal(error.to_string()))
+}
+
+/// Checks the validity of a declaration and the caller's permissions. Errors number its jobs from `first`.
+pub(super) async fn checked_change(
+    checks: &mut Checks<'_>,
+    project: String,
+    request: Declaration,
+    first: usize,
+) -> Result<ProjectChange, ApiError> {
+    let is_commit = |id: &String| id.len() <= 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if request.commit.as_ref().is_some_and(|id| !is_commit(id)) {
+        return Err(ApiError::invalid(
+            "commit",
+            "it is not a commit ID",
+            "omit it",
+        ));
+    }
+    let mut jobs = Vec::new();
+    for (at, job) in (first..).zip(request.jobs) {
+        let spec = spec_from_request(job).map_err(|error| about_job(at, error))?;
+        checks
+            .job(&spec)
+            .await
+            .map_err(|error| about_job(at, error))?;
+        jobs.push(spec);
+    }
+    Ok(ProjectChange {
+        project,
+        jobs,
+        commit: request.commit,
+        keep_images: request.keep_images,
+        stop: request.stop,
+        prune: request.prune,
+        merges: request.merges,
+        author: None,
+        source: None,
+        restores: None,
+    })
 }
 
 /// List the declared services and schedules of a project
@@ -64,38 +117,17 @@ async fn declare(
     State(app): State<App>,
     caller: Caller,
     Segment(project): Segment,
-    LargeBody(request, _memory): LargeBody<Declaration>,
+    LargeBody(mut request, _memory): LargeBody<Declaration>,
 ) -> Reply<Json<DeclaredProject>> {
     let backend = projects(&app, &project)?;
-    let is_commit = |it: &String| it.len() <= 64 && it.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if request.commit.as_ref().is_some_and(|it| !is_commit(it)) {
-        return Err(ApiError::invalid("commit", "it is not a commit ID", "omit it").into());
-    }
-    let mut change = ProjectChange {
-        project,
-        commit: request.commit,
-        keep_images: request.keep_images,
-        stop: request.stop,
-        prune: request.prune,
-        merges: request.merges,
-        ..ProjectChange::default()
-    };
     let mut checks = Checks::new(&app, &caller);
-    for (at, job) in request.jobs.into_iter().enumerate() {
-        let spec = spec_from_request(job).map_err(|error| about_job(at, error))?;
-        checks
-            .job(&spec)
-            .await
-            .map_err(|error| about_job(at, error))?;
-        change.jobs.push(spec);
-    }
+    let has_source = request.source.is_some();
+    let packed = pack_source(request.source.take()).await?;
+    let mut change = checked_change(&mut checks, project, request, 0).await?;
     let _hosts = checks.reserve_hosts().await?;
-    change.author = request.source.as_ref().map(|_| caller.name().to_owned());
-    if let Some(files) = request.source.filter(|it| !it.is_empty()) {
-        let bytes =
-            serde_json::to_vec(&files).map_err(|error| ApiError::internal(error.to_string()))?;
+    change.author = has_source.then(|| caller.name().to_owned());
+    if let Some(packed) = packed {
         let stored = blocking(app.backend.store(), move |store| {
-            let packed = pack_bytes(bytes);
             packed.keep_in(&store)?;
             Ok(packed.name())
         });

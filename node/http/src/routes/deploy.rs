@@ -21,8 +21,9 @@ use tokio::task::JoinHandle;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::declared::{checked_change, pack_source};
 use crate::access::{Caller, Checks};
-use crate::backend::projects::about_job;
+use crate::backend::projects::{Proposal, about_job};
 use crate::deployments::Operation;
 use crate::extract::{Body, LargeBody, Segment};
 use crate::reply::Reply;
@@ -54,7 +55,7 @@ pub(crate) fn routes() -> OpenApiRouter<App> {
         (status = 200, body = Checked, description = "The caller may submit all jobs"),
         (status = 403, body = ApiError, description = "The caller lacks a project, a permission or a host name"),
         (status = 413, body = ApiError, description = "Larger than 16 MiB"),
-        (status = 422, body = ApiError, description = "A job is invalid"),
+        (status = 422, body = ApiError, description = "A job is invalid. With `rollout`, also a job that the cluster would refuse"),
     )
 )]
 async fn check(
@@ -64,6 +65,7 @@ async fn check(
 ) -> Reply<Json<Checked>> {
     let (mut checks, mut checked) = (Checks::new(&app, &caller), Checked::default());
     checked.jobs = request.jobs.len();
+    let mut proposal = Proposal::default();
     for (at, job) in request.jobs.into_iter().enumerate() {
         let spec = spec_from_request(job).map_err(|error| about_job(at, error))?;
         caller.acts_on(spec.resolve_name(&spec.name).trim_end_matches('/'));
@@ -71,12 +73,42 @@ async fn check(
             .job(&spec)
             .await
             .map_err(|error| about_job(at, error))?;
+        proposal.jobs.push(spec);
     }
     for project in &request.projects {
         caller.acts_on(project);
         caller.require_project(project)?;
     }
+    let Some(rollout) = request.rollout else {
+        drop(checks.reserve_hosts().await?);
+        return Ok(Json(checked));
+    };
+    for (project, mut declaration) in rollout.declarations {
+        caller.acts_on(&project);
+        caller.require_project(&project)?;
+        starling_request::check_project_name(&project)?;
+        let source = pack_source(declaration.source.take()).await?;
+        let mut change = checked_change(&mut checks, project, declaration, checked.jobs).await?;
+        change.source = source.map(|packed| packed.name());
+        checked.jobs += change.jobs.len();
+        proposal.changes.push(change);
+    }
     drop(checks.reserve_hosts().await?);
+    for id in rollout.stops {
+        let invalid = |_| {
+            ApiError::invalid(
+                "rollout.stops",
+                "an entry is not a job ID",
+                "use the full 13-character IDs",
+            )
+        };
+        proposal.stops.push(id.parse().map_err(invalid)?);
+    }
+    proposal.updates = rollout.updates.into_iter().collect();
+    proposal.quotas = rollout.quotas;
+    if let Some(backend) = app.backend.declarations() {
+        backend.check(proposal).await?;
+    }
     Ok(Json(checked))
 }
 

@@ -15,7 +15,7 @@ use starling_backup::manifest::{Encoded, Image, Job, Manifest};
 use starling_backup::restic::Repository;
 use starling_backup::schedule::Settings;
 use starling_content::{Hold, List, MAX_LIST, Store};
-use starling_engine::declared::{Apply, Change, Edit, Provenance, name_of};
+use starling_engine::declared::{Apply, Change, Edit, Provenance, Subject, name_of};
 use starling_engine::{Command, Engine, Step};
 use starling_http::Backend as _;
 use starling_peer::backup::{Confidential, Filling};
@@ -410,12 +410,9 @@ impl Restore<'_> {
         spec.forget_finished_steps();
         local.secrets.pin(spec).await?;
         self.cluster.contents.check_files(spec).await?;
-        let checked = Box::new(spec.clone());
-        local
-            .handle
-            .step(|request| Step::Check(request, checked))
+        self.cluster
+            .check_command(Subject::Definition(Box::new(spec.clone())), None)
             .await
-            .map(drop)
     }
 
     /// Keeps the next `apply` from repeating a migration on the restored data.

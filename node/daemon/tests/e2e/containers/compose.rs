@@ -74,12 +74,13 @@ async fn the_services_of_a_compose_file_run_as_containers() {
     let error = world.cli(0, &args).await.fails(2);
     assert!(error.contains("compose.yaml:21: `volumes_from`"), "{error}");
     assert_eq!(world.client(0).jobs().await.unwrap().items.len(), before);
-    // If the cluster refuses one job, the jobs that it had accepted are stopped.
+    // If the cluster refuses one job, no job is submitted.
     let huge = "    deploy: {resources: {limits: {memory: 999999g}}}\n";
     std::fs::write(&file, format!("{text}{huge}")).unwrap();
     let args = [&args[..], &["--project", "other"]].concat();
     let error = world.cli(0, &args).await.fails(1);
-    assert!(error.contains("stopped new job"), "{error}");
+    assert!(error.contains("was rejected"), "{error}");
+    assert_eq!(world.client(0).jobs().await.unwrap().items.len(), before);
     for job in world.client(0).jobs().await.unwrap().items {
         world.over(0, &job.id).await;
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use starling_placement::Amounts;
 use starling_wire::declared::{Entry, Name, Phase, Transition, Verb, Version};
 use starling_wire::job::Partition;
 use starling_wire::{JobId, JobSpec, SpecError, Time};
@@ -11,7 +12,7 @@ use super::{Pass, declares, is_holder};
 use crate::batch::BatchCommand;
 use crate::context::Ctx;
 use crate::declared::plan::requested_count;
-use crate::declared::{Apply, Change, Edit, Key, Writer, name_of};
+use crate::declared::{Apply, Change, Check, Edit, Key, Subject, Writer, name_of};
 use crate::effect::{CommandError, Reply};
 use crate::input::{Command, RequestId, Target};
 use crate::job::JobState;
@@ -80,7 +81,7 @@ impl Owner {
         self.reconcile(ctx);
         let keys = match change {
             Change::Apply(mut apply) => {
-                self.check_apply(&mut apply, ctx)?;
+                self.check_apply(&mut apply, None, ctx)?;
                 let mut writer = self.writer(&apply.project, ctx);
                 writer.close_revisions(&apply.project);
                 writer.apply(apply)?;
@@ -123,7 +124,33 @@ impl Owner {
         Ok(())
     }
 
-    fn check_apply(&self, apply: &mut Apply, ctx: &Ctx<'_>) -> Result<(), CommandError> {
+    /// Fails as the command would, and changes nothing.
+    pub(crate) fn check_command(&self, check: Check, ctx: &Ctx<'_>) -> Result<(), CommandError> {
+        let quota = check.quota.as_ref();
+        match check.subject {
+            Subject::Definition(spec) => self.check_definition(&spec, quota, ctx).map(drop),
+            Subject::Apply(mut apply) => {
+                self.check_apply(&mut apply, quota, ctx)?;
+                Ok(self.writer(&apply.project, ctx).apply(apply)?)
+            }
+            Subject::Job {
+                mut spec,
+                is_update,
+            } => {
+                check_storage(ctx)?;
+                normalize(&mut spec)?;
+                check_feasible(&spec, is_update, quota, ctx)
+            }
+            Subject::Space { jobs, tasks, stops } => self.check_limits(jobs, tasks, &stops, ctx),
+        }
+    }
+
+    fn check_apply(
+        &self,
+        apply: &mut Apply,
+        quota: Option<&Amounts>,
+        ctx: &Ctx<'_>,
+    ) -> Result<(), CommandError> {
         check_storage(ctx)?;
         if !declares(ctx.gossip) {
             Err(SpecError::new(
@@ -144,15 +171,16 @@ impl Owner {
                 );
                 Err(SpecError::new("name", problem, "submit it as a job"))?;
             }
-            *spec = self.check_definition(spec, ctx)?;
+            *spec = self.check_definition(spec, quota, ctx)?;
         }
         Ok(())
     }
 
     /// Returns a definition as it is stored. One that already runs stays valid when its nodes are gone.
-    pub(crate) fn check_definition(
+    fn check_definition(
         &self,
         spec: &JobSpec,
+        quota: Option<&Amounts>,
         ctx: &Ctx<'_>,
     ) -> Result<JobSpec, CommandError> {
         let (table, mut spec) = (self.declarations(), spec.definition());
@@ -164,6 +192,7 @@ impl Owner {
             check_feasible(
                 &spec,
                 transition.is_some_and(|it| it < Transition::Replace),
+                quota,
                 ctx,
             )?;
         }
@@ -278,7 +307,7 @@ impl Owner {
             current.filter(|it| goal.spec.partition == Partition::Stop && binds_grantors(it, ctx));
         let grantors = binding.map(|it| it.owners.clone()).unwrap_or_default();
         let checked = check_storage(ctx)
-            .and_then(|()| check_feasible(&goal.spec, false, ctx))
+            .and_then(|()| check_feasible(&goal.spec, false, None, ctx))
             .and_then(|()| Ok(check_worker_grantors(grantors, &goal.spec, ctx).map(drop)?))
             .and_then(|()| self.make_space(&goal.spec, ctx));
         if let Err(error) = checked {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rand::RngExt;
-use starling_placement::{Miss, NodeFacts, Priority, could_ever};
+use starling_placement::{Amounts, Miss, NodeFacts, Priority, could_ever};
 use starling_wire::declared::Version;
 use starling_wire::job::{MAX_SPEC_BYTES, Partition};
 use starling_wire::jobs::JobMessage;
@@ -54,7 +54,7 @@ impl Owner {
     ) -> Result<(), CommandError> {
         normalize(&mut spec)?;
         self.check_not_scheduled(&spec)?;
-        check_feasible(&spec, spec.replaces.is_some(), ctx)?;
+        check_feasible(&spec, spec.replaces.is_some(), None, ctx)?;
         let stopped = stopped
             .and_then(|id| self.jobs.get(&id))
             .filter(|job| job.spec.partition == Partition::Stop || self.takes_orders(job, ctx));
@@ -92,7 +92,7 @@ impl Owner {
         if self.jobs.len() >= ctx.config.max_jobs && own.count() >= ctx.config.max_jobs {
             self.retire_oldest(ctx);
         }
-        self.check_limits(spec, ctx)?;
+        self.check_limits(1, spec.count as usize, &[], ctx)?;
         self.evict_results(spec, ctx)
     }
 
@@ -297,7 +297,14 @@ impl Owner {
         Ok(())
     }
 
-    fn check_limits(&self, spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), CommandError> {
+    /// Checks this node's limits for more jobs and tasks, after the jobs in `stops` have finished.
+    pub(in crate::owner) fn check_limits(
+        &self,
+        jobs: usize,
+        tasks: usize,
+        stops: &[JobId],
+        ctx: &Ctx<'_>,
+    ) -> Result<(), CommandError> {
         let full = |what: &str, held, limit| {
             Err(CommandError::Full {
                 what: what.to_owned(),
@@ -306,18 +313,26 @@ impl Owner {
             })
         };
         // Counting visits every job, which below the limit no submit should pay for.
-        if self.jobs.len() >= ctx.config.max_jobs {
-            let own = self.jobs.values().filter(|job| job.actor == ctx.me);
+        if self.jobs.len() + jobs > ctx.config.max_jobs {
+            let own = self
+                .jobs
+                .values()
+                .filter(|job| job.actor == ctx.me && !stops.contains(&job.id));
             let (over, open): (Vec<_>, Vec<_>) = own.partition(|job| job.state.is_over());
             // Results are deleted to admit new jobs, unless they are still to be announced.
-            if open.len() >= ctx.config.max_jobs
+            if open.len() + jobs > ctx.config.max_jobs
                 || over.len() >= ctx.config.max_jobs.saturating_mul(2)
             {
                 let held = open.len().max(over.len());
                 return full("unfinished jobs", held, ctx.config.max_jobs);
             }
         }
-        if self.jobs.open_tasks() + spec.count as usize > ctx.config.max_tasks {
+        let stopping = stops
+            .iter()
+            .filter_map(|id| self.jobs.get(id))
+            .filter(|job| job.actor == ctx.me);
+        let freed: usize = stopping.map(|job| job.counts.open() as usize).sum();
+        if self.jobs.open_tasks().saturating_add(tasks) > freed + ctx.config.max_tasks {
             return full(
                 "unfinished tasks",
                 self.jobs.open_tasks(),
@@ -359,10 +374,11 @@ pub(in crate::owner) fn normalize(spec: &mut JobSpec) -> Result<(), SpecError> {
     spec.schedule.as_deref().map_or(Ok(()), Times::check)
 }
 
-/// Refuses a job that the cluster could never run.
+/// Refuses a job that the cluster could never run. A `planned_quota` replaces that of its project.
 pub(in crate::owner) fn check_feasible(
     spec: &JobSpec,
     is_update: bool,
+    planned_quota: Option<&Amounts>,
     ctx: &Ctx<'_>,
 ) -> Result<(), CommandError> {
     if (spec.partition == Partition::Stop || !spec.volume_copies.is_empty())
@@ -378,7 +394,10 @@ pub(in crate::owner) fn check_feasible(
         check_isolatable(spec)?;
     }
     check_possible(spec, ctx)?;
-    check_quota(spec, ctx)?;
+    check_quota(
+        spec,
+        planned_quota.or_else(|| ctx.projects.quota(&spec.project)),
+    )?;
     check_gang(spec, ctx)?;
     check_update_options(spec, ctx)?;
     if !is_update {
@@ -482,13 +501,14 @@ fn check_possible(spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), CommandError> {
 }
 
 /// Refuses a task or a gang that is larger than its project's quota.
-fn check_quota(spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), SpecError> {
+fn check_quota(spec: &JobSpec, quota: Option<&Amounts>) -> Result<(), SpecError> {
     let (what, tasks) = if spec.sharing.gang {
         ("the gang", spec.count)
     } else {
         ("each task", 1)
     };
-    let (needed, quota) = (spec.amounts(tasks), ctx.projects.quota(&spec.project));
+    let needed = spec.amounts(tasks);
+    let quota = quota.filter(|quota| !quota.is_empty());
     let Some(quota) =
         quota.filter(|quota| spec.priority() > Priority::BestEffort && quota.times(&needed) == 0)
     else {
