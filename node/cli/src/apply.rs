@@ -82,15 +82,18 @@ pub(crate) struct FileArgs {
     /// Stop jobs of the project that are not in the file, and drop the Kubernetes objects of earlier commands
     #[arg(long)]
     pub(crate) prune: bool,
+    #[arg(skip)]
+    requires_values: bool,
 }
 
 impl FileArgs {
-    /// One file or directory that defines a whole project.
-    pub(crate) fn of_project(path: PathBuf, project: String) -> Self {
+    /// One file or directory of a commit. It defines a whole project, with the values of its variables.
+    pub(crate) fn of_commit(path: PathBuf, project: String) -> Self {
         Self {
             file: vec![path],
             project: Some(project),
             prune: true,
+            requires_values: true,
             ..Self::default()
         }
     }
@@ -103,6 +106,7 @@ impl FileArgs {
             profiles: &self.profiles,
             env_files: &self.env_file,
             ignore: &self.ignore,
+            requires_values: self.requires_values,
             ..Asked::default()
         };
         let draft = Draft::read(&[&self.file[..], &self.paths].concat(), asked)?;

@@ -1,15 +1,17 @@
 //! The internal command with which the daemon applies a commit of a followed repository.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
 use starling_api::fleet::{DEFERRED, Freshness, PullImages};
-use starling_api::{Client, DeclaredState, JobRequest, PlanAction, SOCKET_FILE};
+use starling_api::{
+    Client, ClientError, DeclaredState, JobRequest, PlanAction, SOCKET_FILE, clipped, codes,
+};
 use starling_deploy::plan::Plan;
 use starling_deploy::{DEPENDENCY_TIMEOUT, Rollout};
-use starling_jobfile::desired_jobs::DesiredJob;
+use starling_jobfile::desired_jobs::{DesiredJob, DesiredJobs};
 
 use crate::apply::{FileArgs, deployer};
 use crate::error::CliError;
@@ -44,7 +46,7 @@ pub async fn apply_commit(args: CommitArgs) -> Result<ExitCode, CliError> {
     } else {
         args.path
     };
-    let mut file = FileArgs::of_project(path, args.project.clone())
+    let mut file = FileArgs::of_commit(path, args.project.clone())
         .read(Some(&client))
         .await?;
     let refuse = |text: String| Err(CliError::Usage(text));
@@ -73,6 +75,7 @@ pub async fn apply_commit(args: CommitArgs) -> Result<ExitCode, CliError> {
             ));
         }
     }
+    check_absent_env_files(&client, &args.project, &file.wanted).await?;
     let deployer = deployer(&client);
     file.commit = Some(args.commit);
     files::send_all(&client, file.prepare_files().await?).await?;
@@ -114,6 +117,59 @@ pub async fn apply_commit(args: CommitArgs) -> Result<ExitCode, CliError> {
         output::line(DEFERRED)?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The variables of each Compose service that a job consists of.
+fn variables(job: &JobRequest) -> BTreeMap<&str, &BTreeMap<String, String>> {
+    let steps = job.steps().map(|step| (step.name.as_str(), &step.env));
+    steps
+        .chain([(job.name.as_deref().unwrap_or_default(), &job.env)])
+        .collect()
+}
+
+/// Fails if a service would lose values that a user's `apply` may have read from an optional env file, which the commit
+/// lacks.
+async fn check_absent_env_files(
+    client: &Client,
+    project: &str,
+    wanted: &DesiredJobs,
+) -> Result<(), CliError> {
+    if wanted.absent_env_files.is_empty() {
+        return Ok(());
+    }
+    let revisions = match client.history(project).await {
+        Err(ClientError::Refused(error)) if error.code == codes::NOT_FOUND => Vec::new(),
+        history => history?.items,
+    };
+    if revisions.last().is_some_and(|last| last.commit.is_some()) {
+        return Ok(());
+    }
+    for summary in client.jobs().await?.items {
+        let same = wanted.jobs.iter().find(|one| one.name() == summary.name);
+        let Some(one) = same.filter(|_| summary.project == project && !summary.state.is_over())
+        else {
+            continue;
+        };
+        let running = client.job_without_tasks(&summary.id).await?.spec;
+        let new = variables(&one.job);
+        for (service, old) in variables(&running) {
+            let Some((path, new)) = wanted.absent_env_files.get(service).zip(new.get(service))
+            else {
+                continue;
+            };
+            let lost = old
+                .iter()
+                .filter(|(name, value)| new.get(*name) != Some(value));
+            let lost = Vec::from_iter(lost.map(|(name, _)| name.as_str()));
+            if !lost.is_empty() {
+                return Err(CliError::Usage(format!(
+                    "it lacks the env file {path}, and would change {} of the running service `{service}`; commit the file, or remove it from `env_file`",
+                    clipped(&lost.join(", "))
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Pulls the images with new names. Fails if one is neither in its registry nor on a node.

@@ -40,7 +40,9 @@ impl From<DeployError> for CliError {
         match error {
             DeployError::Client(error) => Self::Client(error),
             DeployError::Other(text) => Self::Other(text),
-            DeployError::Usage(_) | DeployError::NoProject(_) => Self::Usage(error.to_string()),
+            DeployError::Usage(_) | DeployError::MissingValues(_) | DeployError::NoProject(_) => {
+                Self::Usage(error.to_string())
+            }
         }
     }
 }

@@ -60,6 +60,11 @@ pub enum DeployError {
     /// The jobs of the named file have no project, so each `apply` would start another copy of them.
     #[error("{0}: cannot derive a project name from the file's directory; specify --project NAME")]
     NoProject(String),
+    /// The file needs values that it does not contain, and nobody is there to supply them.
+    #[error(
+        "{0}; a followed project has only the files of its commit: commit the values, give a variable a default as in `${{NAME:-VALUE}}`, or use `starling secret set` and a secret with `external: true`"
+    )]
+    MissingValues(JobFileError),
     /// The deployment did not succeed.
     #[error("{0}")]
     Other(String),
@@ -70,7 +75,10 @@ pub enum DeployError {
 
 impl From<JobFileError> for DeployError {
     fn from(error: JobFileError) -> Self {
-        Self::Usage(error.to_string())
+        match error {
+            JobFileError::MissingValues(_) => Self::MissingValues(error),
+            _ => Self::Usage(error.to_string()),
+        }
     }
 }
 

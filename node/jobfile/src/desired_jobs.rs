@@ -22,6 +22,8 @@ pub struct DesiredJobs {
     pub warnings: Vec<String>,
     /// Warnings that apply only to clusters without cross-node name resolution.
     pub apart: Vec<String>,
+    /// For a Compose service, the first file in its `env_file` that is optional and does not exist.
+    pub absent_env_files: BTreeMap<String, String>,
     /// The memory that reading the files has taken, in bytes.
     pub size: usize,
     pub merged: Merged,

@@ -1,5 +1,39 @@
 //! The error type shared by all readers.
 
+use starling_api::clipped;
+
+/// Maximum number of missing values that an error names.
+const MAX_NAMED: usize = 4;
+
+/// An input that the files refer to, and that does not exist.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Missing {
+    /// A variable with neither a value nor a default.
+    Variable(String),
+    /// A required file of variables.
+    EnvFile(String),
+}
+
+/// A missing input, and its first use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MissingValue {
+    /// The file name, with the line if known.
+    pub place: String,
+    pub missing: Missing,
+}
+
+fn list(values: &[MissingValue]) -> String {
+    let describe = |MissingValue { place, missing }: &MissingValue| match missing {
+        Missing::Variable(name) => format!("{place}: the variable {} is not set", clipped(name)),
+        Missing::EnvFile(path) => format!("{place}: the env file {} does not exist", clipped(path)),
+    };
+    let mut parts = Vec::from_iter(values.iter().take(MAX_NAMED).map(describe));
+    if values.len() > MAX_NAMED {
+        parts.push(format!("and {} more", values.len() - MAX_NAMED));
+    }
+    parts.join(", ")
+}
+
 /// An error in reading or validating a job file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -10,6 +44,9 @@ pub enum JobFileError {
     /// A key or a value is invalid. `place` is the file name, with the line if known.
     #[error("{place}: {problem}")]
     Invalid { place: String, problem: String },
+    /// The files need values that they do not contain. See [`crate::compose::Asked::requires_values`].
+    #[error("{}", list(.0))]
+    MissingValues(Vec<MissingValue>),
     /// Several errors, shown one per line.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Several(Vec<Self>),

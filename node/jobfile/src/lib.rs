@@ -20,4 +20,4 @@ pub mod text_file;
 mod validation;
 
 pub use budget::Budget;
-pub use file_error::{JobFileError, needs_client};
+pub use file_error::{JobFileError, Missing, MissingValue, needs_client};

@@ -343,6 +343,7 @@ fn progress(
 fn api_error(error: DeployError) -> ApiError {
     match error {
         DeployError::Usage(text) => ApiError::new(codes::INVALID, text),
+        DeployError::MissingValues(_) => ApiError::new(codes::INVALID, error.to_string()),
         DeployError::NoProject(_) => ApiError::invalid(
             "project",
             "the file names no project",

@@ -49,7 +49,7 @@ fn declared(
     let path = format!("{}.{}", kind.key(), definition.key.text);
     let (mut entry, before) = (FileEntry::default(), problems.errors.len());
     let mut sources = 0;
-    problems.section(&definition.node, &path, |key, node, _| {
+    problems.section(&definition.node, &path, |key, node, problems| {
         let at = node.line;
         match key {
             "file" => {
@@ -62,6 +62,7 @@ fn declared(
                 let name = scalar(node)?;
                 entry.text = file_context.variable(at, &name);
                 if entry.text.is_none() {
+                    problems.lack(at, crate::Missing::Variable(name.clone()));
                     file_context.check_unset(at, &name)?;
                     return Err(Fault::new(at, format!("the variable {name} is not set")));
                 }

@@ -14,7 +14,7 @@ use super::text::Variables;
 use super::yaml::{self, Fault, Node, Value};
 use super::{PROJECT, env_file};
 use crate::budget::{Budget, VALUE};
-use crate::{needs_client, text_file};
+use crate::{Missing, needs_client, text_file};
 
 /// Maximum number of times that `include` and `extends` read a file.
 const MAX_FILES: usize = 1_000;
@@ -189,10 +189,17 @@ impl<'a> FileContext<'a> {
         let known = |name: &str| self.variable(line, name).or_else(|| known(name));
         let mut variables = Variables::new(&known);
         let pairs = match is_raw {
-            true => env_file::read_raw(file, &variables, &self.budget),
+            true => env_file::read_raw(file, &mut variables, &self.budget),
             false => env_file::read(file, &mut variables, &self.budget),
         };
         warn_of_unset(line, &variables, problems);
+        for name in variables.unset.union(&variables.omitted) {
+            problems.lack(line, Missing::Variable(name.clone()));
+        }
+        if !file.exists() && text_file::check_path(file).is_ok() {
+            let path = file.strip_prefix(".").unwrap_or(file);
+            problems.lack(line, Missing::EnvFile(path.display().to_string()));
+        }
         let located = |problem| Fault::new(line, format!("{}: {problem}", file.display()));
         problems.check(pairs.map_err(located)).unwrap_or_default()
     }
@@ -236,6 +243,9 @@ impl<'a> FileContext<'a> {
         let known = |name: &str| self.variable(line, name);
         let mut variables = Variables::new(&known);
         let filled = variables.fill(text).map_err(|it| Fault::new(line, it));
+        for name in &variables.unset {
+            problems.lack(line, Missing::Variable(name.clone()));
+        }
         let mut unset = variables.unset.iter();
         match unset
             .try_for_each(|name| self.check_unset(line, name))

@@ -23,7 +23,7 @@ pub(super) fn read(
 /// Reads a file whose values are literal.
 pub(super) fn read_raw(
     file: &Path,
-    variables: &Variables<'_>,
+    variables: &mut Variables<'_>,
     budget: &Budget,
 ) -> Result<Vec<(String, String)>, String> {
     let text = crate::text_file::read(file).map_err(|error| error.to_string())?;
@@ -32,7 +32,7 @@ pub(super) fn read_raw(
         .filter(|line| !line.is_empty() && !line.starts_with('#'));
     let pairs = lines.filter_map(|line| match line.split_once('=') {
         Some((name, value)) => Some((name.to_owned(), value.to_owned())),
-        None => Some((line.to_owned(), (variables.value)(line)?)),
+        None => Some((line.to_owned(), variables.inherit(line)?)),
     });
     budget.admit(&text);
     pairs.map(|pair| charged(pair, budget)).collect()
@@ -86,7 +86,8 @@ pub(super) fn parse(
             )));
         }
         let (value, after) = if end == line.len() {
-            ((variables.value)(name), after_line(rest))
+            budget.take(VALUE + name.len());
+            (variables.inherit(name), after_line(rest))
         } else {
             let at = whole.len() - line.len() + end + 1;
             let earlier = |name: &str| positions.get(name).map(|at| pairs[*at].1.clone());

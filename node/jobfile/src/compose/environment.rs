@@ -7,18 +7,27 @@ use super::merge::one_or_more;
 use super::problems::Problems;
 use super::read::{self, boolean, pairs, scalar};
 use super::yaml::{Node, Value};
+use crate::Missing;
 
 type Pairs = BTreeMap<String, String>;
+
+/// The variables or labels of a service.
+pub(super) struct Merged {
+    pub(super) pairs: Pairs,
+    /// The first optional file that does not exist.
+    pub(super) absent_file: Option<String>,
+}
 
 /// Returns a service's environment. `environment` overrides `env_file`.
 pub(super) fn variables(
     service: &Node,
     context: &FileContext<'_>,
     problems: &mut Problems,
-) -> Pairs {
+) -> Merged {
     let inherit = |line, name: &str| {
         let value = context.variable(line, name);
         if value.is_none() {
+            problems.lack(line, Missing::Variable(name.to_owned()));
             problems.check(context.check_unset(line, name));
         }
         value
@@ -40,6 +49,7 @@ pub(super) fn labels(service: &Node, context: &FileContext<'_>, problems: &mut P
         context,
         problems,
     )
+    .pairs
 }
 
 /// Adds the pairs in the files of `key` to those of `own_key`.
@@ -49,7 +59,8 @@ fn with_files(
     (key, own_key): (&str, &str),
     context: &FileContext<'_>,
     problems: &mut Problems,
-) -> Pairs {
+) -> Merged {
+    let mut absent_file = None;
     let own: Pairs = own.into_iter().collect();
     let (mut all, mut seen) = (Pairs::new(), BTreeSet::new());
     let files = service.get(key).map(one_or_more).unwrap_or_default();
@@ -74,9 +85,11 @@ fn with_files(
         };
         let alternative = format!("move the values to `{own_key}`");
         let file = context.path(node.line, &path, &format!("`{key}`"), &alternative);
-        let file = problems
-            .check(file)
-            .filter(|file| required || file.exists());
+        let file = problems.check(file);
+        if !required && file.as_ref().is_some_and(|file| !file.exists()) {
+            absent_file.get_or_insert(path);
+            continue;
+        }
         // As in Compose, a file that is listed twice keeps its first position.
         if let Some(file) = file.filter(|file| seen.insert(file.clone())) {
             let known = |name: &str| own.get(name).or_else(|| all.get(name)).cloned();
@@ -85,5 +98,8 @@ fn with_files(
         }
     }
     all.extend(own);
-    all
+    Merged {
+        pairs: all,
+        absent_file,
+    }
 }

@@ -44,10 +44,10 @@ pub(crate) mod yaml;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use crate::JobFileError;
 use crate::budget::Budget;
 use crate::desired_jobs::DesiredJobs;
 use crate::validation::MAX_ERRORS;
+use crate::{JobFileError, Missing, MissingValue};
 use context::{Environment, FileContext, Scope};
 pub(crate) use deploy::architecture;
 use load::{Loader, Model};
@@ -81,6 +81,8 @@ pub struct Asked<'a> {
     pub env_files: &'a [PathBuf],
     /// Whether the text comes from another machine, so that no local file or environment variable may be read.
     pub pasted: bool,
+    /// Whether a variable without a value or a default is an error, because nobody would read a warning.
+    pub requires_values: bool,
     /// The keys and kinds whose differences the user accepts.
     pub ignore: &'a [String],
     pub cluster: Option<&'a crate::cluster_state::ClusterState>,
@@ -97,7 +99,7 @@ pub fn parse(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJobs, Jo
     let environment: Option<Environment<'_>> = (!asked.pasted).then_some(&process_variable);
     let directory = load::parent(Path::new(files.first().map_or("", |(name, _)| name)));
     let budget = Budget::default();
-    let (variables, mut warnings) = match environment {
+    let (variables, mut missing) = match environment {
         Some(environment) => variables(directory, asked.env_files, environment, &budget)?,
         None => Default::default(),
     };
@@ -108,6 +110,28 @@ pub fn parse(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJobs, Jo
         &Scope::new(directory, variables),
         &mut context,
     );
+    let mut warnings = Vec::new();
+    for MissingValue { place, missing } in &missing {
+        if let Missing::Variable(name) = missing {
+            warnings.push(format!(
+                "{place}: the variable {name} is not set; using an empty string"
+            ));
+        }
+    }
+    if asked.requires_values {
+        let uses = problems.missing.into_iter();
+        missing.extend(uses.map(|(line, missing)| MissingValue {
+            place: context.place(line),
+            missing,
+        }));
+        let mut seen = BTreeSet::new();
+        missing.retain(|value| seen.insert(value.missing.clone()));
+        // The other errors could be consequences.
+        if !missing.is_empty() {
+            return Err(JobFileError::MissingValues(missing));
+        }
+    }
+    desired.absent_env_files = problems.absent_env_files;
     let located = |mut faults: Vec<Fault>| {
         faults.sort_by_key(|fault| fault.line);
         // Aliases and `extends` can repeat a problem.
@@ -188,13 +212,13 @@ pub fn listed_files(directory: &Path, env_files: &[PathBuf]) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Reads the variables of a project in `directory`. Returns them with warnings.
+/// Reads the variables of a project in `directory`. Returns them with the unset ones that they refer to.
 fn variables(
     directory: &Path,
     env_files: &[PathBuf],
     environment: Environment<'_>,
     budget: &Budget,
-) -> Result<(BTreeMap<String, String>, Vec<String>), JobFileError> {
+) -> Result<(BTreeMap<String, String>, Vec<MissingValue>), JobFileError> {
     let mut files = env_files.to_vec();
     if files.is_empty() {
         let listed = environment("COMPOSE_ENV_FILES").unwrap_or_default();
@@ -209,21 +233,19 @@ fn variables(
     if files.is_empty() && !matches!(is_disabled.as_deref(), Some("1" | "true")) {
         files.extend(Some(directory.join(VARIABLES)).filter(|it| it.exists() && !it.is_dir()));
     }
-    let (mut all, mut warnings) = (BTreeMap::<String, String>::new(), Vec::new());
+    let (mut all, mut missing) = (BTreeMap::<String, String>::new(), Vec::new());
     for path in files {
         let file = path.display().to_string();
         let known = |name: &str| environment(name).or_else(|| all.get(name).cloned());
         let mut variables = Variables::new(&known);
         let pairs = env_file::read(&path, &mut variables, budget);
-        let unset = variables.unset.iter();
-        warnings.extend(
-            unset.map(|name| {
-                format!("{file}: the variable {name} is not set; using an empty string")
-            }),
-        );
+        missing.extend(variables.unset.into_iter().map(|name| MissingValue {
+            place: file.clone(),
+            missing: Missing::Variable(name),
+        }));
         all.extend(pairs.map_err(|problem| JobFileError::Unreadable { file, problem })?);
     }
-    Ok((all, warnings))
+    Ok((all, missing))
 }
 
 /// Converts the files. The jobs are incomplete if there are errors.

@@ -1,10 +1,11 @@
 //! Collects the errors and warnings of a file, so that one run reports all of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::keys;
 use super::read::{Warnings, line, options, unknown};
 use super::yaml::{Fault, Key, Node};
+use crate::Missing;
 use crate::budget::{Budget, VALUE};
 
 /// The errors and warnings found so far.
@@ -14,6 +15,10 @@ pub(super) struct Problems {
     pub(super) warnings: Warnings,
     /// Lines whose variables could not be substituted. Further errors on them would only be consequences.
     unfilled: BTreeSet<usize>,
+    /// The inputs that do not exist, each with a line that uses it.
+    pub(super) missing: BTreeSet<(usize, Missing)>,
+    /// See [`crate::desired_jobs::DesiredJobs::absent_env_files`].
+    pub(super) absent_env_files: BTreeMap<String, String>,
     pub(super) budget: Budget,
     /// The paths of the unsupported keys that the user has accepted.
     pub(super) ignored: BTreeSet<String>,
@@ -25,6 +30,8 @@ impl Problems {
             errors: Vec::new(),
             warnings: Vec::new(),
             unfilled: BTreeSet::new(),
+            missing: BTreeSet::new(),
+            absent_env_files: BTreeMap::new(),
             budget: budget.clone(),
             ignored: BTreeSet::new(),
         }
@@ -51,6 +58,14 @@ impl Problems {
         }
     }
 
+    /// Records the use of an input that does not exist.
+    pub(super) fn lack(&mut self, line: usize, missing: Missing) {
+        let (Missing::Variable(name) | Missing::EnvFile(name)) = &missing;
+        if self.budget.take(VALUE + name.len()) {
+            self.missing.insert((line, missing));
+        }
+    }
+
     /// Records a failed substitution.
     pub(super) fn refuse_variable(&mut self, fault: Fault) {
         self.unfilled.insert(fault.line);
@@ -66,6 +81,8 @@ impl Problems {
     pub(super) fn append(&mut self, mut other: Self) {
         self.errors.append(&mut other.errors);
         self.warnings.append(&mut other.warnings);
+        self.missing.extend(other.missing);
+        self.absent_env_files.extend(other.absent_env_files);
         self.unfilled.extend(other.unfilled);
     }
 

@@ -126,7 +126,13 @@ pub(super) fn service<'a>(
         deploy(&mut service, node, problems);
     }
     sizing::apply(&mut service.job, node, problems);
-    service.job.env = environment::variables(node, file_context, problems);
+    let variables = environment::variables(node, file_context, problems);
+    service.job.env = variables.pairs;
+    if let Some(path) = variables.absent_file {
+        problems
+            .absent_env_files
+            .insert(service.name().to_owned(), path);
+    }
     service.job.labels = environment::labels(node, file_context, problems);
     templates::apply(&mut service, problems);
     finish(&mut service, problems);

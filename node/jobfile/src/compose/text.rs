@@ -10,12 +10,26 @@ pub(super) struct Variables<'a> {
     pub(super) value: &'a dyn Fn(&str) -> Option<String>,
     /// Variables that were referenced but not set.
     pub(super) unset: BTreeSet<String>,
+    /// Names without a value in an environment file, which were omitted because they are not set.
+    pub(super) omitted: BTreeSet<String>,
 }
 
 impl<'a> Variables<'a> {
     pub(super) const fn new(value: &'a dyn Fn(&str) -> Option<String>) -> Self {
-        let unset = BTreeSet::new();
-        Self { value, unset }
+        Self {
+            value,
+            unset: BTreeSet::new(),
+            omitted: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the value for a name that an environment file lists without one.
+    pub(super) fn inherit(&mut self, name: &str) -> Option<String> {
+        let value = (self.value)(name);
+        if value.is_none() {
+            self.omitted.insert(name.to_owned());
+        }
+        value
     }
 
     /// Substitutes `$NAME` and `${NAME}`, with Compose's modifiers: `-` gives a default, `+` an alternative if the

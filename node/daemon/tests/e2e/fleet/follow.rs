@@ -263,6 +263,70 @@ async fn a_commit_removes_jobs_only_after_its_updates_have_succeeded() {
 }
 
 #[tokio::test]
+async fn a_refused_commit_changes_nothing() {
+    if !has_programs(&["git", "nsenter"]) {
+        return;
+    }
+    let (world, port) = (World::of(1).await, free_port());
+    let repository = Repository::new(&world.root().join("git"));
+    let mut server = git_daemon(&world.root().join("git"), port, None);
+    let url = format!("git://127.0.0.1:{port}/shop");
+    repository.commit(&web(1));
+    let follow = [
+        "follow", &url, "--path", "deploy", "-p", "shop", "--every", "1s", "--detach",
+    ];
+    world.cli(0, &follow).await.ok();
+    let job = runs(&world, 0, 1).await;
+    let assert_unchanged = async || {
+        let jobs = world.client(0).jobs().await.unwrap().items;
+        assert_eq!(
+            Vec::from_iter(jobs.iter().map(|job| (&job.id, job.state))),
+            [(&job, JobState::Active)]
+        );
+    };
+
+    repository.commit(&(web(2).replace("web", "site") + "memory = '900GiB'"));
+    fails_with(&world, 0, "memory").await;
+    assert_unchanged().await;
+
+    let commit_compose = |keys: &str| {
+        let text = format!("services: {{web: {{image: db, restart: always, {keys}}}}}");
+        std::fs::write(repository.0.join("deploy/compose.yaml"), text).unwrap();
+        repository.git("add -A");
+        repository.git("commit -q -m compose");
+        repository.publish()
+    };
+    repository.git("rm -q deploy/web.toml");
+    std::fs::create_dir_all(repository.0.join("deploy")).unwrap();
+    commit_compose("environment: {PASSWORD: '${DB_PASSWORD}'}");
+    fails_with(&world, 0, "the variable DB_PASSWORD is not set").await;
+    for command in ["status", "follow"] {
+        let text = world.cli(0, &[command]).await.out;
+        assert!(
+            text.contains("DB_PASSWORD") && text.contains("starling secret set"),
+            "{text}"
+        );
+    }
+    assert_unchanged().await;
+
+    // A user's `apply` may have read the optional file.
+    let file = crate::declared::write(&world, &(web(1) + "env = { TOKEN = 'example' }"));
+    world
+        .cli(0, &["apply", "-p", "shop", "-f", &file])
+        .await
+        .ok();
+    commit_compose("env_file: [{path: web.env, required: false}]");
+    fails_with(
+        &world,
+        0,
+        "lacks the env file web.env, and would change TOKEN",
+    )
+    .await;
+    server.kill().await.unwrap();
+    world.end().await;
+}
+
+#[tokio::test]
 async fn commits_have_the_permissions_of_the_user_and_drift_is_shown() {
     if !has_programs(&["git", "nsenter"]) {
         return;

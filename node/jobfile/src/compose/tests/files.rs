@@ -240,3 +240,53 @@ services:
     let expected = "a.yml:4 a.yml:5 a.yml:7 a.yml:8 a.yml:10 a.yml:11 a.yml:12 a.yml:13 a.yml:14 b.yml:3 b.yml:4 c.yml:2";
     assert_eq!(places.collect::<Vec<_>>().join(" "), expected, "{error}");
 }
+
+#[test]
+fn every_missing_value_is_an_error_if_values_are_required() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    std::fs::write(path("bare.env"), "UNSET_A\n").unwrap();
+    std::fs::write(path("refers.env"), "B=${UNSET_A}\n").unwrap();
+    let missing = |keys: &str| {
+        let text = format!("services:\n  db:\n    image: db\n    {keys}\n");
+        let asked = Asked {
+            project: Some("shop"),
+            requires_values: true,
+            ..Asked::default()
+        };
+        match parse(&[(&path("compose.yaml"), &text)], asked) {
+            Err(JobFileError::MissingValues(values)) => {
+                Vec::from_iter(values.into_iter().map(|value| value.missing))
+            }
+            other => other.map(|_| Vec::new()).unwrap(),
+        }
+    };
+    let variable = [Missing::Variable("UNSET_A".to_owned())];
+    for keys in [
+        "environment: {A: '${UNSET_A}', B: $UNSET_A}",
+        "environment: {A: '${UNSET_A:?set it}'}",
+        "environment: {A: '${UNSET_B:-$UNSET_A}'}",
+        "environment: [UNSET_A]",
+        "environment: {UNSET_A: }",
+        "ports: ['${UNSET_A}']",
+        "env_file: bare.env",
+        "env_file: [{path: bare.env, format: raw}]",
+        "env_file: refers.env",
+        "secrets: [a]\nsecrets: {a: {environment: UNSET_A}}",
+    ] {
+        assert_eq!(missing(keys), variable, "{keys}");
+    }
+    assert_eq!(
+        missing("env_file: db.env"),
+        [Missing::EnvFile(path("db.env"))]
+    );
+    for keys in [
+        "environment: {A: '${UNSET_A:-}${UNSET_A-a}${UNSET_A:+a}$$UNSET_A'}",
+        "env_file: [{path: db.env, required: false}]",
+        "init: true\n  debug: {image: '${UNSET_A}', profiles: [debug]}",
+    ] {
+        assert_eq!(missing(keys), [], "{keys}");
+    }
+    std::fs::write(path(".env"), "B=${UNSET_A}\n").unwrap();
+    assert_eq!(missing("environment: [B]"), variable);
+}
