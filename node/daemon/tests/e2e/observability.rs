@@ -62,6 +62,32 @@ async fn history_survives_restarts_and_job_expiry() {
     assert!(early.fails(1).contains("no node has a history"));
 }
 
+/// A line of the recording has a metric's name, its type and its labels.
+#[tokio::test]
+async fn the_recorded_metrics_keep_their_names_types_and_labels() {
+    let world = World::of(1).await;
+    let metrics = world.client(0).metrics().await.unwrap();
+    for line in include_str!("../recorded/metrics-0.4.0.txt").lines() {
+        let [name, kind, expected @ ..] = &Vec::from_iter(line.split(' '))[..] else {
+            panic!("{line}");
+        };
+        assert!(
+            metrics.contains(&format!("# TYPE {name} {kind}\n")),
+            "{line}"
+        );
+        let help = metrics
+            .lines()
+            .find(|line| line.starts_with(&format!("# HELP {name} ")));
+        let (_, labels) = help.unwrap().split_once(" Labels: ").unwrap_or_default();
+        let labels = Vec::from_iter(labels.trim_end_matches('.').split(", "));
+        assert!(
+            expected.iter().all(|label| labels.contains(label)),
+            "{line}: {labels:?}"
+        );
+    }
+    world.end().await;
+}
+
 #[tokio::test]
 async fn the_generated_metrics_are_up_to_date() {
     let world = World::of(1).await;

@@ -1,8 +1,9 @@
-//! The memory that the readers take. `examples/readers.rs` also prints their times.
+//! The results of the readers, and the memory that they take. `examples/readers.rs` also prints their times.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod inputs;
+mod recorded;
 
 use std::sync::Mutex;
 

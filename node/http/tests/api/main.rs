@@ -4,6 +4,7 @@
 
 mod batch;
 mod openapi_validity;
+mod recorded;
 mod reference;
 mod users;
 
