@@ -33,6 +33,7 @@ pub mod secrets;
 mod services;
 pub mod sharing;
 pub mod sizing;
+mod state;
 #[doc(hidden)]
 pub mod target_source;
 pub mod update;

@@ -222,10 +222,12 @@ impl Manager<'_> {
         }
     }
 
-    /// A task is about to end: the state in which it leaves its volumes is recorded at once.
+    /// A task is about to end: the state in which it leaves its volumes is recorded at once, and a task that
+    /// waits for it starts.
     pub(crate) fn note_volume_task_end(&mut self, task: TaskId) {
         let spec = self.host.spec(&task.job);
-        if spec.is_some_and(|spec| spec.named_volumes().next().is_some()) {
+        let is_awaited = |spec: &JobSpec| spec.has_host_paths() && self.host.has_delayed_starts();
+        if spec.is_some_and(|spec| spec.named_volumes().next().is_some() || is_awaited(&spec)) {
             self.volumes.next = Some(self.now);
         }
     }

@@ -1,6 +1,7 @@
 //! Rolling updates and scaling of services.
 
 mod anonymous_volumes;
+mod host_paths;
 mod partitions;
 mod stages;
 mod timers;

@@ -8,7 +8,7 @@ use starling_wire::{Epoch, JobId, JobSpec, Outcome, TaskId, Time, VolumeHome};
 use crate::context::Ctx;
 use crate::effect::Effect;
 use crate::host::Host;
-use crate::host::placements::{Placements, Stage};
+use crate::host::placements::{Allocation, Placements, Stage};
 
 /// A task that the executor has, and that uses a volume.
 pub(crate) struct VolumeUser {
@@ -22,7 +22,7 @@ pub(crate) struct VolumeUser {
 /// The users of each volume that has some.
 pub(crate) type VolumeUsers = BTreeMap<String, Vec<VolumeUser>>;
 
-/// Tasks that wait until their volumes are checked.
+/// Tasks that wait until their volumes are checked, or until another version has left their data.
 #[derive(Default)]
 pub(super) struct DelayedStarts {
     /// The [`Effect::Start`] of each, and since when it waits.
@@ -82,14 +82,18 @@ impl Host {
         self.workloads.delayed.waiting(&self.held)
     }
 
-    /// Emits an [`Effect::Start`], or delays it if the task uses volumes.
+    /// Emits an [`Effect::Start`], or delays it if the task uses volumes, or the host paths of another job.
     pub(in crate::host) fn start(&mut self, mut start: Effect, ctx: &mut Ctx<'_>) {
         if let Effect::Start { task, spec, .. } = &mut start {
             self.add_item_variables(*task, spec);
             self.prepare_sizing(*task, spec, ctx);
         }
         match &start {
-            Effect::Start { task, spec, .. } if spec.kept_volumes().next().is_some() => {
+            Effect::Start { task, spec, .. }
+                if spec.kept_volumes().next().is_some()
+                    || (spec.has_host_paths()
+                        && self.jobs_sharing_state(task.job, spec).next().is_some()) =>
+            {
                 self.workloads.delayed.insert(*task, start, ctx.now);
             }
             _ => ctx.fx.now.push(start),
@@ -142,22 +146,53 @@ impl Host {
         self.scheduler.capacity_freed();
     }
 
+    /// The other jobs with allocations here that use the same data as `job`.
+    fn jobs_sharing_state<'a>(
+        &'a self,
+        job: JobId,
+        spec: &'a JobSpec,
+    ) -> impl Iterator<Item = (JobId, &'a JobSpec)> {
+        let others = self.jobs.iter().filter(move |(other, _)| **other != job);
+        others
+            .filter_map(|(other, entry)| Some((*other, entry.spec.as_deref()?)))
+            .filter(|(_, theirs)| spec.shares_state_with(theirs))
+    }
+
+    /// The tasks of other jobs that the executor has, and that use the same data as `job`.
+    pub(crate) fn tasks_sharing_state<'a>(
+        &'a self,
+        job: JobId,
+        spec: &'a JobSpec,
+    ) -> impl Iterator<Item = (TaskId, &'a JobSpec)> {
+        self.jobs_sharing_state(job, spec)
+            .flat_map(|(other, theirs)| self.executed(other).map(move |(task, _)| (*task, theirs)))
+    }
+
+    /// Whether a task waits to start.
+    pub(crate) fn has_delayed_starts(&self) -> bool {
+        !self.workloads.delayed.all.is_empty()
+    }
+
+    /// The allocations of a job that the executor has.
+    fn executed(&self, job: JobId) -> impl Iterator<Item = (&TaskId, &Allocation)> {
+        self.held.of_job(job).filter(|(task, held)| {
+            let waits = *held.stage() == Stage::Leasing || self.workloads.delayed.contains(task);
+            !held.is_finished() && !waits
+        })
+    }
+
     pub(crate) fn volume_users(&self) -> VolumeUsers {
         let mut users = VolumeUsers::new();
         for (job, entry) in self.jobs.iter() {
             let Some(spec) = &entry.spec else { continue };
             for name in spec.named_volumes() {
-                for (task, held) in self.held.of_job(*job) {
-                    let waits =
-                        *held.stage() == Stage::Leasing || self.workloads.delayed.contains(task);
-                    if !held.is_finished() && !waits {
-                        users.entry(name.to_owned()).or_default().push(VolumeUser {
-                            task: *task,
-                            epoch: held.epoch,
-                            spec: Arc::clone(spec),
-                            is_running: *held.stage() == Stage::Running,
-                        });
-                    }
+                for (task, held) in self.executed(*job) {
+                    users.entry(name.to_owned()).or_default().push(VolumeUser {
+                        task: *task,
+                        epoch: held.epoch,
+                        spec: Arc::clone(spec),
+                        is_running: *held.stage() == Stage::Running,
+                    });
                 }
             }
         }

@@ -1,4 +1,7 @@
 //! Placing a task where its anonymous volumes are. Unlike a named volume they are a preference, and no task waits for them.
+//!
+//! The host paths that an update writes to are preferred in the same way, so that a new task takes the place of the old
+//! one that has stopped, instead of joining one that still runs.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +11,11 @@ use super::Placer;
 use crate::job::{Job, TaskState};
 
 impl Placer<'_> {
-    /// The nodes with unused anonymous volumes for the next task of a job: its last node, or else those that tasks of
+    /// The nodes with unused data for the next task of a job: its last node, or else those that tasks of
     /// the previous version have left.
-    pub(super) fn nodes_with_anonymous_volumes(&self, job: &Job) -> Vec<NodeId> {
-        if !job.spec.has_anonymous_volumes() {
+    pub(super) fn nodes_with_data(&self, job: &Job) -> Vec<NodeId> {
+        let replaces_in_place = job.is_updating() && job.spec.writes_host_path();
+        if !job.spec.has_anonymous_volumes() && !replaces_in_place {
             return Vec::new();
         }
         let next = self

@@ -56,7 +56,7 @@ impl Placer<'_> {
             need: need_of(&job.spec),
             binding: self.scheduler.binding(&job.spec, self.jobs, ctx),
             delays: PlatformDelays::of(job, &self.scheduler.queue, ctx),
-            with_data: self.nodes_with_anonymous_volumes(job),
+            with_data: self.nodes_with_data(job),
         }
     }
 }
@@ -218,6 +218,7 @@ impl<'a> Selector<'a> {
         // Only a round can find that the node with the data is full.
         let lacks_data = self.purpose != Purpose::Place
             && self.job.is_host_bound()
+            && self.job.spec.has_anonymous_volumes()
             && !self.with_data.contains(node)
             && self.with_data.iter().any(is_live);
         Some(match &self.binding {

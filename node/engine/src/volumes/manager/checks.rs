@@ -1,7 +1,6 @@
 //! Less data never replaces more. The home checks a volume before a task starts, while tasks run and with each copy. A
 //! former home sets its data aside.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use starling_placement::Constraint;
@@ -134,22 +133,21 @@ impl Manager<'_> {
     /// Starts the tasks that wait for their volumes, or returns them to their owners.
     /// Returns whether a task starts.
     pub(super) fn release_starts(&mut self, users: &VolumeUsers) -> bool {
-        let mut started: Vec<(JobId, Arc<JobSpec>)> = Vec::new();
+        let mut has_started = false;
         for (task, spec, since) in self.host.delayed_starts() {
-            let others = spec
-                .kept_volumes()
-                .filter_map(|name| users.get(name))
-                .flatten()
-                .map(|it| (it.task.job, &*it.spec, self.host.is_stopping(it.task)));
-            if others
-                .chain(started.iter().map(|it| (it.0, &*it.1, false)))
-                .any(|other| must_wait((task.job, &spec, self.now.since(since)), other))
-            {
+            let waiting = (task.job, &*spec, self.now.since(since));
+            let is_barred =
+                self.host
+                    .tasks_sharing_state(task.job, &spec)
+                    .any(|(other, theirs)| {
+                        must_wait(waiting, (other.job, theirs, self.host.is_stopping(other)))
+                    });
+            if is_barred {
                 if self.now.since(since) > VERSION_TIMEOUT {
                     let (_, host, mut ctx) = self.split();
                     host.release_start(
                         task,
-                        Some("another version still uses its volume".to_owned()),
+                        Some("another version still uses its data".to_owned()),
                         &mut ctx,
                     );
                 }
@@ -167,7 +165,7 @@ impl Manager<'_> {
                 Gate::Refuse(reason) => Some(reason),
                 Gate::Open => {
                     self.begin_volume_use(&spec);
-                    started.push((task.job, Arc::clone(&spec)));
+                    has_started = true;
                     None
                 }
             };
@@ -177,7 +175,7 @@ impl Manager<'_> {
             }
             host.release_start(task, refusal, &mut ctx);
         }
-        !started.is_empty()
+        has_started
     }
 
     fn gate(&mut self, name: &str, (spec, since): (&JobSpec, Time), users: &VolumeUsers) -> Gate {
@@ -427,24 +425,17 @@ impl Manager<'_> {
     }
 }
 
-/// Whether a task must wait for one of another version in its volume. Only the two versions of a rolling update share a
-/// volume, if the new one has several replicas or asks to start first.
+/// Whether a task must wait for one of another job that uses the same data. Only the two versions of a rolling update
+/// share data, if the new one has several replicas or asks to start first.
 fn must_wait(
     (job, spec, waited): (JobId, &JobSpec, Duration),
     (other, theirs, is_stopping): (JobId, &JobSpec, bool),
 ) -> bool {
-    if job == other
-        || !spec
-            .kept_volumes()
-            .any(|name| theirs.kept_volumes().any(|it| it == name))
-    {
-        return false;
-    }
     let update = [(spec, other), (theirs, job)]
         .into_iter()
         .find(|(new, old)| new.replaces == Some(*old));
     if let Some((new, _)) = update {
-        return new.count == 1
+        return (new.count == 1 || is_stopping)
             && new
                 .update
                 .as_ref()

@@ -1,6 +1,6 @@
 //! The state of updates, and the decision on the next step of each.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_wire::job::Partition;
@@ -311,8 +311,7 @@ fn conflicts_with(old: &JobSpec, new: &JobSpec) -> bool {
     if shares_network(old) && shares_network(new) {
         return true;
     }
-    let volumes: BTreeSet<&str> = old.kept_volumes().collect();
-    new.kept_volumes().any(|name| volumes.contains(name))
+    new.shares_state_with(old)
 }
 
 #[cfg(test)]

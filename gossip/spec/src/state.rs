@@ -1,0 +1,165 @@
+//! The state that a job's tasks keep on their node: named volumes and writable host paths.
+
+use std::path::{Component, Path, PathBuf};
+
+use crate::job::JobSpec;
+use crate::mount::Volume;
+
+/// Host paths that containers mount to reach the kernel or a service of the node, often without `ro`.
+const INTERFACES: [&str; 10] = [
+    "/dev",
+    "/proc",
+    "/sys",
+    "/run/dbus",
+    "/run/udev",
+    "/var/run/dbus",
+    "/var/run/udev",
+    "/tmp/.X11-unix",
+    "/etc/localtime",
+    "/etc/timezone",
+];
+/// The only directory among the devices that holds files.
+const SHARED_MEMORY: &str = "/dev/shm";
+
+/// A mounted file or directory of the node that can hold data.
+#[derive(Debug)]
+struct HostPath {
+    /// Absolute, without `.` and `..`.
+    path: PathBuf,
+    is_writable: bool,
+}
+
+impl HostPath {
+    /// Returns `None` for a volume, a socket or a device. Owners cannot see the node's files, so the name decides, and
+    /// an unknown name counts as data.
+    fn of(mount: &Volume) -> Option<Self> {
+        if !mount.source.starts_with('/') {
+            return None;
+        }
+        let mut path = PathBuf::new();
+        for component in Path::new(&mount.source).join(&mount.subpath).components() {
+            match component {
+                Component::ParentDir => drop(path.pop()),
+                other => path.push(other),
+            }
+        }
+        let is_socket = path
+            .extension()
+            .is_some_and(|extension| extension == "sock" || extension == "socket");
+        let is_interface = INTERFACES.iter().any(|prefix| path.starts_with(prefix))
+            && !path.starts_with(SHARED_MEMORY);
+        (!is_socket && !is_interface).then_some(Self {
+            path,
+            is_writable: !mount.read_only,
+        })
+    }
+
+    /// Whether one of the two mounts can change what the other contains.
+    fn interferes_with(&self, other: &Self) -> bool {
+        (self.is_writable || other.is_writable)
+            && (self.path.starts_with(&other.path) || other.path.starts_with(&self.path))
+    }
+}
+
+impl JobSpec {
+    /// The host paths of all its containers, including init steps and sidecars.
+    fn host_paths(&self) -> impl Iterator<Item = HostPath> {
+        let mounts = self.containers().flat_map(|container| &container.volumes);
+        mounts.filter_map(HostPath::of)
+    }
+
+    /// Whether its tasks mount a host path that can hold data.
+    pub fn has_host_paths(&self) -> bool {
+        self.host_paths().next().is_some()
+    }
+
+    /// Whether its tasks can write data to a host path.
+    pub fn writes_host_path(&self) -> bool {
+        self.host_paths().any(|mount| mount.is_writable)
+    }
+
+    /// Whether tasks of the two jobs on one node would use the same data: a named volume that must not be lost, or a
+    /// host path that at least one of them can write to.
+    pub fn shares_state_with(&self, other: &Self) -> bool {
+        let shares_volume = self
+            .kept_volumes()
+            .any(|name| other.kept_volumes().any(|theirs| theirs == name));
+        shares_volume
+            || self.host_paths().any(|own| {
+                other
+                    .host_paths()
+                    .any(|theirs| own.interferes_with(&theirs))
+            })
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::{Container, Step};
+
+    fn mounting(mount: &str) -> JobSpec {
+        JobSpec {
+            container: Some(Box::new(Container {
+                volumes: vec![mount.parse().unwrap()],
+                ..Container::default()
+            })),
+            ..JobSpec::default()
+        }
+    }
+
+    #[test]
+    fn jobs_share_state_if_one_can_write_what_the_other_mounts() {
+        for (one, other, shares) in [
+            ("/srv/db:/a", "/srv/db:/b", true),
+            ("/srv/db:/a", "/srv/db:/a:ro", true),
+            ("/srv/db:/a:ro", "/srv/db:/a:ro", false),
+            ("/srv:/a", "/srv/db/wal:/a", true),
+            ("/:/a:ro", "/srv/db:/a", true),
+            ("/srv/db:/a", "/srv/db2:/a", false),
+            ("/srv//db/:/a", "/srv/app/.././db:/a", true),
+            ("/srv:/a:subpath=db", "/srv/db:/a", true),
+            ("/srv:/a:subpath=db", "/srv:/a:subpath=web", false),
+            ("db:/a", "db:/b", true),
+            ("db:/a", "/db:/a", false),
+            ("db:/a:scope=task", "db:/a:scope=task", false),
+        ] {
+            let (first, second) = (mounting(one), mounting(other));
+            assert_eq!(first.shares_state_with(&second), shares, "{one} {other}");
+            assert_eq!(second.shares_state_with(&first), shares, "{other} {one}");
+        }
+    }
+
+    #[test]
+    fn sockets_and_devices_are_not_state() {
+        for (source, is_state) in [
+            ("/var/run/docker.sock", false),
+            ("/run/user/1000/podman/podman.sock", false),
+            ("/run/dbus/system_bus_socket", false),
+            ("/dev/dri", false),
+            ("/sys/fs/cgroup", false),
+            ("/etc/localtime", false),
+            ("/dev/shm/cache", true),
+            ("/dev/../srv", true),
+            ("/development", true),
+            ("/run/media/disk", true),
+        ] {
+            let spec = mounting(&format!("{source}:/a"));
+            assert_eq!(spec.shares_state_with(&spec), is_state, "{source}");
+        }
+    }
+
+    #[test]
+    fn the_mounts_of_init_steps_and_sidecars_count() {
+        for is_sidecar in [false, true] {
+            let mut spec = mounting("/etc/app:/a:ro");
+            spec.group.steps.push(Step {
+                is_sidecar,
+                container: mounting("/srv/db:/a").container,
+                ..Step::default()
+            });
+            assert!(spec.shares_state_with(&mounting("/srv/db:/b:ro")));
+        }
+    }
+}
