@@ -156,13 +156,18 @@ pub(crate) fn groups<'a>(
 
 fn group(names: &BTreeSet<&str>, usages: &[&Usage]) -> Option<Group> {
     let policies = usages.iter().flat_map(|usage| &usage.policies);
+    // A former home may learn of a failover one volume at a time. The rest of the group keeps needing its lease, also
+    // if the volume with the policy went first. Otherwise their stale data would pass for the current one.
     let policies: Vec<_> = policies
-        .filter(|(name, _)| names.contains(name.as_str()))
+        .filter(|(name, policy)| names.contains(name.as_str()) || policy.lost_after_ms.is_some())
         .collect();
     let fails_over = policies.iter().any(|(_, p)| p.lost_after_ms.is_some());
     let is_copied = |name: &&&str| fails_over || policies.iter().any(|(other, _)| other == *name);
     let volumes = names.iter().filter(is_copied);
     let volumes: Vec<String> = volumes.map(|name| (*name).to_owned()).collect();
+    if volumes.is_empty() {
+        return None;
+    }
     let copying = usages.iter().filter(|usage| !usage.policies.is_empty());
     Some(Group {
         count: policies.iter().map(|(_, policy)| policy.count).max()?,

@@ -431,3 +431,44 @@ fn two_versions_never_use_a_volume_at_once_in_an_update_or_a_rollback() {
         runs_alone(&mut world, old, new);
     }
 }
+
+/// While the only admin is down, a former home believes the workers only about volumes that lack their lease. They
+/// correct it one volume at a time, beginning with the one that has the group's policy.
+#[test]
+fn a_former_home_gives_up_the_whole_group_when_only_workers_know_of_the_failover() {
+    let mut corrections = 0;
+    for seed in 0..8 {
+        let (mut world, nodes) = world(seed, 3);
+        // Of two holders, the one with the greater ID becomes the next home.
+        let (workers, admin) = (&nodes[..2], nodes[2]);
+        world.lock(&[admin], workers);
+        let drain = |on| Command::Drain { on, deadline: None };
+        ask(&mut world, admin, drain(true)).unwrap();
+        world.run_for(5 * SECOND);
+        let spec = job("db", &["db:copies=2,every=5s,lost_after=30s", "wal"]);
+        let db = world.submit(admin, spec).unwrap();
+        let former = host_of(&mut world, db);
+        ask(&mut world, admin, drain(false)).unwrap();
+        world.run_for(60 * SECOND);
+
+        world.kill(former, true);
+        let last_on_former = world.now();
+        assert_eq!(host_of(&mut world, db), admin, "seed {seed}");
+        world.run_for(20 * SECOND);
+        world.kill(admin, true);
+        world.boot(former);
+        world.run_for(20 * SECOND);
+        let homes = world.engine(former).unwrap().volumes();
+        let homes: Vec<_> = homes.map(|home| home.node).collect();
+        assert_eq!(homes[0], homes[1], "seed {seed}");
+        corrections += usize::from(homes[0] == Some(admin));
+
+        let next = host_of(&mut world, db);
+        let (data, log) = (found(&world, next, "db"), found(&world, next, "wal"));
+        assert_eq!(data, log, "seed {seed}");
+        assert!(log > last_on_former, "seed {seed}");
+        assert_eq!(world.violations(), [] as [String; 0]);
+    }
+    // It asks for a lease only if it is also the acting owner, which tries to start the task there.
+    assert!(corrections > 0);
+}
