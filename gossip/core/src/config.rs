@@ -13,6 +13,8 @@ pub(crate) const MAX_TEXT: usize = 512;
 /// Gossip parameters. All nodes of a cluster should use the same values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipConfig {
+    /// Members with a lower protocol version are refused, and count as dead.
+    pub min_protocol: u32,
     /// Interval between the exchanges that a node opens, with 10% jitter.
     pub period: Duration,
     /// How long a watched node may be silent before it is pinged.
@@ -75,6 +77,7 @@ pub struct GossipConfig {
 impl Default for GossipConfig {
     fn default() -> Self {
         Self {
+            min_protocol: 0,
             period: Duration::from_secs(1),
             watch_after: Duration::from_millis(500),
             watch_far: Duration::from_secs(10),

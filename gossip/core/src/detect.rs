@@ -367,6 +367,8 @@ impl Gossip {
         let entry = self.view.get(node)?;
         let claim = match entry.state {
             MemberState::Alive | MemberState::Suspect => return None,
+            // It would refute the rumour again and again.
+            MemberState::Dead if self.has_old_protocol(node) => return None,
             MemberState::Dead => Claim::Dead,
             MemberState::Left => Claim::Left,
         };

@@ -10,7 +10,7 @@ use starling_units::Backoff;
 
 use crate::statics::{Accepted, Missing};
 use crate::timers::Timer;
-use crate::view::Entry;
+use crate::view::{Entry, MemberState};
 use crate::{Gossip, Output};
 
 /// Approximate encoded size of a static part, in bytes.
@@ -56,7 +56,7 @@ impl Gossip {
         parts: &[ByteBuf],
         out: &mut Vec<Output>,
     ) {
-        self.take_parts(now, from, parts.iter().take(MAX_STATICS));
+        self.take_parts(now, from, parts.iter().take(MAX_STATICS), out);
         self.fetch_from(now, from, out);
         if !self.statics.is_missing() {
             self.timers.cancel(Timer::Statics);
@@ -69,6 +69,7 @@ impl Gossip {
         now: Time,
         from: NodeId,
         parts: impl Iterator<Item = &'a ByteBuf>,
+        out: &mut Vec<Output>,
     ) {
         for bytes in parts {
             match self.statics.accept(bytes, &*self.signer) {
@@ -76,6 +77,9 @@ impl Gossip {
                     self.schedule_address_save(now);
                     let dial_delay = self.dial_delay(&owner);
                     self.want(now, owner, dial_delay);
+                    if self.view.state(&owner).is_some_and(MemberState::is_live) {
+                        self.check_protocol(now, owner, out);
+                    }
                 }
                 Accepted::Refused => self.quarantine(from),
                 Accepted::Unrequested => {}

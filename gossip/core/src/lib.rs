@@ -22,6 +22,7 @@ mod input;
 mod links;
 mod membership;
 pub mod observations;
+mod outdated;
 mod output;
 mod own;
 mod records;
@@ -223,8 +224,12 @@ impl Gossip {
         if self.left || from == self.me || !self.counts(&from) {
             return;
         }
-        self.hear(now, from, out);
-        self.dispatch(now, from, message, out);
+        if self.is_outdated(&from) {
+            self.on_outdated_message(now, from, message, out);
+        } else {
+            self.hear(now, from, out);
+            self.dispatch(now, from, message, out);
+        }
         self.finish_input(now, out);
     }
 

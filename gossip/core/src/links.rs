@@ -382,7 +382,7 @@ impl Gossip {
         }
     }
 
-    fn dial_later(&mut self, now: Time, node: NodeId) {
+    pub(crate) fn dial_later(&mut self, now: Time, node: NodeId) {
         let (first, longest) = (self.config.dial_first, self.config.dial_longest);
         let peer = self.links.peers.entry(node).or_default();
         let pause = peer.backoff.unwrap_or(first);

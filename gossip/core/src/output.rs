@@ -42,6 +42,11 @@ pub enum Output {
         /// The peer to disconnect.
         peer: NodeId,
     },
+    /// A member's protocol is too old. It is marked dead, and its links are closed until it is upgraded.
+    Outdated {
+        /// The member.
+        peer: NodeId,
+    },
     /// A member joined, changed its state or started a new incarnation. Also emitted when this node raises its own
     /// incarnation, which the driver must save so that the next run starts with a greater one.
     Changed {

@@ -89,7 +89,7 @@ impl Gossip {
         if !gone.is_empty() {
             self.send_rumours(now, from, gone, out);
         }
-        self.take_parts(now, from, parts.iter().take(MAX_RECORDS));
+        self.take_parts(now, from, parts.iter().take(MAX_RECORDS), out);
         self.fetch_from(now, from, out);
     }
 
@@ -172,6 +172,7 @@ impl Gossip {
         self.reconsider_for(now, &node);
         let dial_delay = self.dial_delay(&node);
         self.want(now, node, dial_delay);
+        self.check_protocol(now, node, out);
     }
 
     /// Replaces a member's record with a newer one.
@@ -195,7 +196,9 @@ impl Gossip {
         let fixed = stored.record().fixed;
         self.swap_statics(record, fixed, from);
         self.view.set_record(open, produced);
-        if !state.is_live() {
+        if self.has_old_protocol(&node) {
+            self.check_protocol(now, node, out);
+        } else if !state.is_live() {
             self.counters.returns += 1;
             self.rumours.refuted(&node, incarnation);
             self.links.reset(&node);

@@ -61,6 +61,10 @@ pub use starling_types::record::ContainerEngine;
 /// | 14 | suspensions, names and isolated projects in the membership log |
 /// | 15 | floating addresses, certificates with DNS challenges, backups |
 pub const PROTOCOL: u32 = 16;
+/// The lowest protocol version of a peer that this program works with.
+pub const MIN_PROTOCOL: u32 = 16;
+/// The release that introduced [`MIN_PROTOCOL`].
+pub const OLDEST_RELEASE: &str = "0.4.0";
 
 /// The former name of [`replicas`].
 #[deprecated = "renamed to `replicas`"]

@@ -127,7 +127,7 @@ kinds! {
     Draining = "draining",
     /// A node accepts tasks again.
     Undrained = "undrained",
-    /// A peer that is not a member was rejected.
+    /// A peer was rejected, because it is not a member or its version is too old.
     PeerRefused = "peer-refused",
     /// A large transfer from another node started or finished.
     Transfer = "transfer",

@@ -11,7 +11,7 @@ mod package;
 mod record;
 mod watcher;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use starling_api::text::report;
@@ -39,15 +39,18 @@ const INSTALL_TIMEOUT: Duration = Duration::from_mins(15);
 /// Maximum length of a reason in the log, in bytes.
 const MAX_REASON: usize = 500;
 
-/// Opens a copy of a node's state as a start would.
-pub(crate) fn check_state(file: &std::path::Path) -> Result<(), CliError> {
+/// Opens a copy of a node's state as a start would, and checks that this version works with its members.
+pub(crate) fn check_state(file: &Path) -> Result<(), CliError> {
+    Engine::can_restore(&open_state(file)?).map_err(|error| CliError::Other(report(&error)))
+}
+
+fn open_state(file: &Path) -> Result<Saved, CliError> {
     let (_store, rows) =
-        starling_store::Store::open(file).map_err(|it| CliError::Other(report(&it)))?;
-    Engine::can_restore(&Saved {
+        starling_store::Store::open(file).map_err(|error| CliError::Other(report(&error)))?;
+    Ok(Saved {
         rows,
         held: Vec::new(),
     })
-    .map_err(|it| CliError::Other(report(&it)))
 }
 
 struct Upgrader {

@@ -428,6 +428,8 @@ pub enum EventKind {
     JobAsleep,
     /// A sleeping service is starting its tasks.
     JobAwake,
+    /// A member's version is too old, so it counts as dead.
+    PeerRefused,
 }
 
 /// An event that is published to users and programs.

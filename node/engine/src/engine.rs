@@ -24,7 +24,7 @@ use starling_gossip::{Gossip, MemberState, Output};
 use starling_placement::Resources;
 use starling_placement::items::AssignedItem;
 use starling_wire::jobs::JobMessage;
-use starling_wire::{Epoch, JobFile, JobId, NodeId, PROTOCOL, Signer, TaskId, Time};
+use starling_wire::{Epoch, JobFile, JobId, MIN_PROTOCOL, NodeId, PROTOCOL, Signer, TaskId, Time};
 
 use self::tables::Comparisons;
 use crate::addresses::Addresses;
@@ -40,6 +40,7 @@ use crate::job::{Job, bounded_reason};
 use crate::knowledge::Knowledge;
 use crate::ledger::Ledger;
 use crate::members::Members;
+use crate::outdated::OutdatedMember;
 use crate::owner::{Imbalance, Owner};
 use crate::partitions::PartitionRecord;
 use crate::projects::Projects;
@@ -105,10 +106,11 @@ impl Engine {
             // Nothing is learned if the classes are fixed or disabled.
             config.gossip.table_limit = 0;
         }
-        // A simulator may ask for an older version.
+        // To test the refusal of outdated members, a simulated node may announce an older version.
         if !(1..PROTOCOL).contains(&config.fixed.protocol) {
             config.fixed.protocol = PROTOCOL;
         }
+        config.gossip.min_protocol = MIN_PROTOCOL.min(config.fixed.protocol);
         let members = Members::restored(
             saved.read_members()?,
             config.seeds.iter().map(|it| it.node).collect(),
@@ -617,6 +619,7 @@ impl Engine {
                 }),
                 Output::Dial { peer, addrs } => fx.now.push(Effect::Dial { peer, addrs }),
                 Output::HangUp { peer } => fx.now.push(Effect::HangUp(peer)),
+                Output::Outdated { peer } => self.report_outdated(peer, fx),
                 // Not lazy: a node that loses its address book may be unable to rejoin.
                 Output::AddressBook(seeds) => fx.saves.push(saved::save_seeds(&seeds)),
                 Output::Observations(rows) => {
@@ -639,6 +642,21 @@ impl Engine {
             }
         }
         self.scratch = outputs;
+    }
+
+    fn report_outdated(&self, peer: NodeId, fx: &mut Effects) {
+        let Some(fixed) = self.members.fixed(&peer, &self.gossip) else {
+            return;
+        };
+        let detail = OutdatedMember::new(peer, fixed).to_string();
+        tracing::warn!("{detail}");
+        fx.now.push(Effect::Event(Event {
+            kind: EventKind::PeerRefused,
+            job: None,
+            task: None,
+            node: Some(peer),
+            detail,
+        }));
     }
 
     fn member_changed(

@@ -31,6 +31,7 @@ mod knowledge;
 pub mod lease;
 mod ledger;
 mod members;
+mod outdated;
 mod owner;
 mod partitions;
 mod projects;
@@ -71,6 +72,7 @@ pub use job::{
     Counts, Job, JobState, MAX_PRIOR_PLACEMENTS, Offer, PriorPlacement, SearchLog, Task, TaskState,
     TaskStatus,
 };
+pub use outdated::{OutdatedMember, RestoreError};
 pub use owner::{Imbalance, Predictions};
 pub use partitions::{Duplicate, MAX_NAMED, MAX_PARTITIONS, PartitionRecord};
 pub use projects::ProjectStatus;

@@ -26,12 +26,12 @@ const MAX_MEMBERS: usize = 255;
 pub(crate) struct MemberRow {
     /// The parts that seldom change: name, version, zone and kind of link.
     #[serde(rename = "f")]
-    fixed: NodeStatic,
+    pub(crate) fixed: NodeStatic,
     /// The date since which it is not live.
     #[serde(rename = "g")]
     gone: Option<Time>,
     #[serde(rename = "l")]
-    has_left: bool,
+    pub(crate) has_left: bool,
     /// It saw this node shut down, and has not asked it for a confirmation since.
     #[serde(rename = "s")]
     saw_shutdown: bool,

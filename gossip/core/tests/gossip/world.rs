@@ -501,6 +501,7 @@ impl World {
                 to,
                 incarnation,
             }),
+            Output::Outdated { .. } => unreachable!("no minimum protocol is set"),
             Output::AddressBook(book) => {
                 self.nodes[index].book = book;
                 self.nodes[index].books += 1;

@@ -11,6 +11,7 @@ use rustix::fs::Access;
 use semver::Version;
 use starling_backend::Cluster;
 use starling_driver::reload;
+use starling_engine::{Engine, RestoreError};
 use starling_wire::trust::{EntryHash, Package, Upgrade};
 use tokio::process::Command;
 
@@ -251,7 +252,12 @@ impl Staged {
 fn copy_state(state: &Path, copy: &Path) -> io::Result<()> {
     let attempt = || {
         fs::copy(state, copy)?;
-        super::check_state(copy).map_err(|it| io::Error::other(it.to_string()))
+        let saved = super::open_state(copy).map_err(|error| io::Error::other(error.to_string()))?;
+        match Engine::can_restore(&saved) {
+            Err(RestoreError::Unreadable(error)) => Err(io::Error::other(error)),
+            // The new program judges the members.
+            Ok(()) | Err(RestoreError::Outdated(_)) => Ok(()),
+        }
     };
     (1..COPY_ATTEMPTS).fold(attempt(), |result, _| result.or_else(|_| attempt()))
 }

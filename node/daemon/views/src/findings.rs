@@ -44,6 +44,8 @@ pub struct NodeFindings {
     declared: Vec<String>,
     /// The jobs with tasks on the node and without a live owner, each with its problem if no node has its record.
     orphans: Vec<Orphan>,
+    /// The problem of each member that the node refuses because of its version.
+    outdated: BTreeMap<NodeId, String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -142,6 +144,10 @@ impl NodeFindings {
                 .map(|(address, user, state)| (address, user.clone(), state)),
         );
         found.orphans = orphans(engine);
+        let outdated = engine.outdated_members();
+        found.outdated = outdated
+            .map(|member| (member.node, member.to_string()))
+            .collect();
         let services = table
             .services(None)
             .filter(|it| with_declared && table.should_run(it));
@@ -221,6 +227,12 @@ pub fn problems(
     let no_ingress = missing_ingress(nodes).filter(|_| !parts.iter().any(|it| it.1.has_proxy));
     let mut problems = shared_routes(parts, &jobs.items);
     problems.extend(crate::addresses::problems(parts));
+    let outdated = parts.iter().flat_map(|(_, part)| &part.outdated);
+    for (node, text) in BTreeMap::from_iter(outdated) {
+        let mut refused = problem(HealthLevel::Error, None, text.clone());
+        refused.node = Some(node.to_string());
+        problems.push(refused);
+    }
     for (node, part) in parts {
         for (level, job, text) in &part.problems {
             let mut own = problem(*level, *job, format!("on {}, {text}", node.label()));

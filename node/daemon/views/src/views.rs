@@ -492,6 +492,7 @@ pub fn event(engine: &Engine, at_ms: u64, event: &engine::Event) -> Event {
             format!("node {host} is not responding"),
         ),
         Kind::NodeDead => (EventKind::NodeDead, format!("node {host} was marked dead")),
+        Kind::PeerRefused => (EventKind::PeerRefused, detail.to_string()),
         Kind::NodeLeft => (EventKind::NodeLeft, format!("node {host} left the cluster")),
         Kind::Draining => (
             EventKind::Draining,

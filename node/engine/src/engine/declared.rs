@@ -98,11 +98,6 @@ impl Engine {
         self.drain_loopback(now, fx);
     }
 
-    /// Whether this version can read all of a stored state.
-    pub fn can_restore(saved: &crate::Saved) -> Result<(), crate::SavedError> {
-        saved.stock().and_then(|_| saved.read().map(drop))
-    }
-
     pub const fn declarations(&self) -> &Declarations {
         self.owner.declarations()
     }

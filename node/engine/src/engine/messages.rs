@@ -22,6 +22,7 @@ impl Engine {
                 let size = bytes.len();
                 self.with_gossip(now, fx, |g, out| g.handle(now, from, message, size, out));
             }
+            Ok(_) if self.gossip.is_outdated(&from) => {}
             Ok(Message::Jobs(JobMessage::Trust(message))) => {
                 self.trust_message(from, *message, now, fx);
             }

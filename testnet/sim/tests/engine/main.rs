@@ -20,6 +20,7 @@ mod maintenance;
 mod membership;
 mod model;
 mod networks;
+mod outdated;
 mod owner_recovery;
 mod owners;
 mod partial_views;

@@ -288,17 +288,9 @@ fn a_stranger_gets_no_entry_and_no_record() {
 }
 
 #[test]
-fn an_upgrade_spares_old_nodes_and_restarts_no_task() {
+fn enabling_and_locking_the_log_restarts_no_task() {
     let mut world = World::new(1, Options::new(4));
     let nodes = world.nodes();
-    let old = nodes[3];
-    world.machines.get_mut(&old).unwrap().fixed.protocol = 9;
-    world.kill(old, true);
-    world.boot(old);
-    world.loses = Some(Box::new(move |_, to, message| {
-        assert!(to != old || !matches!(message, Message::Jobs(JobMessage::Trust(_))));
-        false
-    }));
     assert!(world.run_until(10 * SECOND, World::is_formed));
     let job = world.submit(nodes[0], plain_service(4)).unwrap();
     // Two nodes enable the log without knowing of each other.
@@ -307,13 +299,8 @@ fn an_upgrade_spares_old_nodes_and_restarts_no_task() {
     append(&mut world, nodes[1], enable(&nodes));
     world.heal();
     world.run_for(30 * SECOND);
-    assert!(world.is_formed() && roster(&world, old).mode() == Mode::SharedSecret);
-    world.loses = None;
-    world.machines.get_mut(&old).unwrap().fixed.protocol = 0;
-    world.kill(old, false);
-    world.boot(old);
     settle(&mut world, &nodes);
-    append(&mut world, old, Action::Lock);
+    append(&mut world, nodes[3], Action::Lock);
     world.run_for(30 * SECOND);
     assert!(are_cluster(&world, &nodes) && roster(&world, nodes[0]).mode() == Mode::Locked);
     assert_eq!(crate::common::starts(&world, job), [1; 4]);

@@ -6,8 +6,7 @@ use starling_engine::{Command, CommandError, Reply};
 use starling_gossip::MemberState;
 use starling_sim::sim::World;
 use starling_wire::job::Partition;
-use starling_wire::jobs::JobMessage;
-use starling_wire::{Container, JobSpec, Message, NodeId};
+use starling_wire::{Container, JobSpec, NodeId};
 
 use crate::acting_owner::acting_job;
 use crate::common::{ask, plain_service, running, with_containers};
@@ -142,27 +141,19 @@ fn a_removed_node_that_was_only_partitioned_rejoins_and_is_waited_for_again() {
 }
 
 #[test]
-fn an_older_node_gets_no_removals_and_can_return_from_its_own() {
+fn a_node_can_return_from_its_removal_while_another_stays_removed() {
     let (mut world, nodes) = with_containers(1, 4);
-    let (old, gone) = (nodes[2], nodes[3]);
-    world.machines.get_mut(&old).unwrap().fixed.protocol = 8;
-    world.kill(old, true);
-    world.boot(old);
-    world.run_for(10 * SECOND);
-    world.loses = Some(Box::new(move |_, to, message| {
-        assert!(to != old || !matches!(message, Message::Jobs(JobMessage::Removals(_))));
-        false
-    }));
-    for node in [gone, old] {
+    let (back, gone) = (nodes[2], nodes[3]);
+    for node in [gone, back] {
         world.kill(node, true);
         world.run_for(10 * SECOND);
         remove(&mut world, nodes[0], node, false).unwrap();
         world.run_for(70 * SECOND);
     }
-    world.boot(old);
+    world.boot(back);
     assert!(world.run_until(60 * SECOND, World::is_formed));
     world.run_for(70 * SECOND);
-    world.kill(old, true);
+    world.kill(back, true);
     world.run_for(10 * SECOND);
-    assert!(has_forgotten(&world, nodes[1], gone) && !has_forgotten(&world, nodes[1], old));
+    assert!(has_forgotten(&world, nodes[1], gone) && !has_forgotten(&world, nodes[1], back));
 }

@@ -44,11 +44,7 @@ impl<'a> Run<'a> {
             .cycle()
             .skip(slot)
             .take(self.plan.nodes);
-        let slots = slots.filter(|slot| {
-            ["workers", "old"]
-                .iter()
-                .all(|it| self.plan.about(it, *slot).is_none())
-        });
+        let slots = slots.filter(|slot| self.plan.about("workers", *slot).is_none());
         slots
             .map(|slot| self.cluster.nodes[slot])
             .find(|node| self.world.engine(*node).is_some() && self.keeps_role(*node))
@@ -212,7 +208,7 @@ impl<'a> Run<'a> {
             spec: spec.clone(),
             ..Submitted::default()
         };
-        let is_applied = step.has("applied") && self.is_declared(&job);
+        let is_applied = step.has("applied") && job.spec.is_declarable();
         self.jobs.insert(number, job);
 
         if is_applied {
@@ -248,7 +244,7 @@ impl<'a> Run<'a> {
         let job = step
             .job
             .and_then(|it| self.jobs.get(&it))
-            .filter(|it| self.is_declared(it));
+            .filter(|it| it.spec.is_declarable());
         if let (Some(job), Some(entry)) = (job, self.entry(step))
             && self
                 .world
@@ -367,8 +363,6 @@ impl<'a> Run<'a> {
             self.world.remark(&format!("reply to {step}: {reply:?}"));
             let is_copied = self.first_fault.is_none() && !self.plan.uses("workers");
             for job in self.jobs.values_mut() {
-                // An older node has no table, and may be unable to own the job.
-                let is_copied = is_copied && !(job.disks == 1 && self.plan.uses("old"));
                 job.wishes.retain_mut(|wish| match &reply {
                     _ if wish.request != request => true,
                     Ok(_) => {

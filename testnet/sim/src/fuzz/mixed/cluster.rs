@@ -16,19 +16,19 @@ use super::plan::{Plan, Step};
 use crate::case::{Latency, Machine};
 use crate::sim::{Options, Sink, World};
 
-/// The capabilities that the generated jobs need, each with the protocol version that introduced it.
-const CAPABILITIES: [(Capability, u32); 11] = [
-    (Capability::FILES, 4),
-    (Capability::PREFETCH, 11),
-    (Capability::PROCESS_VOLUMES, 4),
-    (Capability::VOLUME_COPIES, 4),
-    (Capability::READINESS, 4),
-    (Capability::ENDPOINTS, 4),
-    (Capability::SHARING, 8),
-    (Capability::RESIZING, 9),
-    (Capability::DYNAMIC_PORTS, 9),
-    (Capability::FRAMEWORKS, 9),
-    (Capability::SECRETS, 10),
+/// The capabilities that the generated jobs need.
+const CAPABILITIES: [Capability; 11] = [
+    Capability::FILES,
+    Capability::PREFETCH,
+    Capability::PROCESS_VOLUMES,
+    Capability::VOLUME_COPIES,
+    Capability::READINESS,
+    Capability::ENDPOINTS,
+    Capability::SHARING,
+    Capability::RESIZING,
+    Capability::DYNAMIC_PORTS,
+    Capability::FRAMEWORKS,
+    Capability::SECRETS,
 ];
 /// The project that `isolating` isolates. Only the nodes of that step can run it.
 pub(super) const ISOLATED_PROJECT: &str = "p1";
@@ -69,10 +69,6 @@ impl Plan {
         self.uses("address") || self.uses("ingress-address")
     }
 
-    fn protocol(&self, node: usize) -> Option<u32> {
-        self.about("old", node)?.get("protocol")
-    }
-
     /// Whether the cluster is locked, which needs an admin.
     pub(super) fn has_log(&self) -> bool {
         NEEDS_LOG.iter().any(|it| self.uses(it))
@@ -94,7 +90,6 @@ impl Plan {
 
     fn equip(&self, node: usize, machine: &mut Machine) {
         let is = |verb| self.about(verb, node).is_some();
-        let protocol = self.protocol(node).unwrap_or(u32::MAX);
         (machine.name, machine.up) = (format!("n{node}"), false);
         (machine.zone, machine.nat) = (is("remote").into(), is("nat"));
         if is("small") {
@@ -104,14 +99,14 @@ impl Plan {
             machine.clock_ahead = Duration::from_secs(clock.number("ahead").into());
             machine.clock_rate = f64::from(clock.number("rate")) / 1e3;
         }
-        if node.is_multiple_of(2) && protocol >= 8 {
+        if node.is_multiple_of(2) {
             machine
                 .labels
                 .extend(items::labels("gpu", &["0".to_owned(), "1".to_owned()]));
         }
         let mut label =
             |key: &str, value: &str| machine.labels.push((key.to_owned(), value.to_owned()));
-        for (capability, _) in CAPABILITIES.iter().filter(|(_, since)| *since <= protocol) {
+        for capability in CAPABILITIES {
             label(capability.label, capability.value);
         }
         label("rack", &(node % 2).to_string());
@@ -131,10 +126,10 @@ impl Plan {
         if let Some(zones) = self.setting("zones", "count") {
             label("zone", &(node % zones as usize).to_string());
         }
-        if node < 2 && protocol >= 9 {
+        if node < 2 {
             label(INGRESS, "yes");
         }
-        if self.has_addresses() && protocol >= 15 && !is("remote") {
+        if self.has_addresses() && !is("remote") {
             label(SUBNETS_LABEL, addresses::SUBNETS);
             if node < 2 && self.uses("ingress-address") {
                 label(INGRESS_ADDRESS, &addresses::OF_INGRESS.to_string());
@@ -185,11 +180,6 @@ impl Plan {
         let mut all: Vec<(usize, NodeId)> = slots.into_iter().zip(world.listed_nodes()).collect();
         let (mut admins, mut workers) = (Vec::new(), Vec::new());
         for (slot, node) in &all {
-            if let Some((machine, protocol)) =
-                world.machines.get_mut(node).zip(self.protocol(*slot))
-            {
-                machine.fixed.protocol = protocol;
-            }
             match self.about("workers", *slot) {
                 Some(_) => workers.push(*node),
                 None => admins.push(*node),

@@ -278,14 +278,7 @@ impl Run<'_> {
                 .volume_copies()
                 .map(|copy| (&copy.volume, copy.node, copy.taken))
                 .collect();
-            (
-                it.gossip().me(),
-                (
-                    homes,
-                    copies,
-                    (!self.plan.uses("old")).then(|| it.declarations().sum()),
-                ),
-            )
+            (it.gossip().me(), (homes, copies, it.declarations().sum()))
         });
         let first = tables.next();
         let differing =

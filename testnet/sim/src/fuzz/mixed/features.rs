@@ -57,7 +57,6 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Cluster, 20, "workers NN"),
     row(Kind::Cluster, 50, "ungranted NN"),
     row(Kind::Cluster, 15, "isolating NN"),
-    row(Kind::Cluster, 20, "old N protocol=6..10"),
     row(Kind::Cluster, 20, "clock N ahead=0..300 rate=992..1008"),
     row(Kind::Cluster, 30, "batched-input ms=1..20"),
     row(Kind::Cluster, 30, "duplicates percent=1..5"),
@@ -159,15 +158,8 @@ pub(in crate::fuzz) fn feature_names() -> Vec<&'static str> {
 /// The templates of the steps that are no features.
 pub(super) const OTHER_STEPS: [&str; 4] = ["wait ms=0..86400000", "heal", "boot", "backup"];
 
-/// A cluster cannot be locked while it has nodes of an older version.
+/// The features that lock the cluster.
 pub(super) const NEEDS_LOG: [&str; 5] = ["locked", "workers", "isolating", "demote", "expel"];
-
-pub(super) fn is_legal(a: &str, b: &str) -> bool {
-    let excludes = |a, b| {
-        a == "old" && (NEEDS_LOG.contains(&b) || ["canary", "waves", "promote-stage"].contains(&b))
-    };
-    !excludes(a, b) && !excludes(b, a)
-}
 
 /// A set of features, with one bit for each row.
 pub(super) type Set = u128;

@@ -5,7 +5,7 @@ use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha12Rng;
 
-use super::features::{FEATURES, Feature, Kind, is_legal};
+use super::features::{FEATURES, Feature, Kind};
 use super::job;
 use super::plan::{Plan, Step, range};
 
@@ -26,9 +26,7 @@ impl Plan {
         let mut rng = ChaCha12Rng::seed_from_u64(seed);
         let mut enabled: Vec<&Feature> = Vec::new();
         for feature in FEATURES {
-            if rng.random_ratio(feature.percent, 100)
-                && enabled.iter().all(|it| is_legal(it.name(), feature.name()))
-            {
+            if rng.random_ratio(feature.percent, 100) {
                 enabled.push(feature);
             }
         }

@@ -107,7 +107,7 @@ impl Run<'_> {
         let is_released = self.history.started.contains_key(&job.number)
             && spec.schedule.is_none()
             && !job.commands.contains("start")
-            && !(self.is_declared(job)
+            && !(job.spec.is_declarable()
                 && (job.ids.iter().any(|it| it.0 != job.ids[0].0) || self.first_fault.is_some()));
         if !is_released && !spec.after.iter().all(|after| self.is_complete(&after.name)) {
             return Some("its dependency does not run");
@@ -183,7 +183,7 @@ impl Run<'_> {
             .iter()
             .filter(|(task, _)| job.ids.iter().any(|(id, _)| *id == task.job));
         let mut hosts = starts.flat_map(|(_, all)| all).map(|(_, node)| node);
-        if (spec.volume_copies.is_empty() || spec.writes_in_minority() || self.plan.uses("old"))
+        if (spec.volume_copies.is_empty() || spec.writes_in_minority())
             && hosts.any(|node| self.destroyed.contains(node))
             && !self.was_written(volume)
         {

@@ -14,14 +14,13 @@ use super::hosts::suits;
 use super::job::{FLAKY, version_of};
 use super::model::Field;
 use super::run::{Run, Verdict};
-use crate::sim::Machine;
 
 /// Maximum time between two runs of a schedule that is due every minute.
 const RUN_INTERVAL: Duration = Duration::from_secs(65);
 
 impl Run<'_> {
     pub(super) fn outcomes(&self, job: &Submitted) -> Vec<(&'static str, Verdict)> {
-        let is_declared = self.is_declared(job);
+        let is_declared = job.spec.is_declarable();
         let Some(id) = job
             .ids
             .first()
@@ -56,16 +55,10 @@ impl Run<'_> {
         let is_stored = |id: &JobId| self.world.live().any(|machine| machine.stores(*id));
         let is_lost =
             !is_declared && self.may_be_lost(job) && !job.ids.iter().all(|(id, _)| is_stored(id));
-        let can_own = |it: &&Machine| {
-            it.engine
-                .as_ref()
-                .is_some_and(|it| it.gossip().my_fixed().protocol >= 8)
-                || !job.spec.sharing.is_specified()
-        };
         let lacks_quorum = !is_declared
             && job.ids.len() > 1
             && self.destroyed.len() > 1
-            && self.world.live().filter(can_own).count() == 1;
+            && self.world.live().count() == 1;
         for (_, verdict) in &mut verdicts {
             match verdict {
                 Verdict::Violated(_) if is_lost => {
@@ -169,7 +162,7 @@ impl Run<'_> {
         let is_cancelled = versions
             .iter()
             .any(|it| self.history.cancellations.contains(&it.request));
-        let is_stopped = !self.is_declared(job)
+        let is_stopped = !job.spec.is_declarable()
             && (is_cancelled || self.is_rolled_back(job))
             && job.commands.contains("stop");
         counts.extend((is_stopped || runs.contains(&0)).then_some(0));
@@ -185,7 +178,7 @@ impl Run<'_> {
     fn version(&self, job: &Submitted, running: Option<u32>) -> Verdict {
         let versions = self.predicted(job, Field::Version);
         match running {
-            _ if !self.is_declared(job) => Verdict::Excused("it is not declared"),
+            _ if !job.spec.is_declarable() => Verdict::Excused("it is not declared"),
             None => Verdict::Excused("it has no task"),
             Some(version) if versions.contains(&version) => Verdict::Holds,
             Some(_) if self.is_rolled_back(job) => Verdict::Excused("its last update has failed"),
@@ -235,14 +228,14 @@ impl Run<'_> {
             active.map(|it| it.id).collect::<BTreeSet<_>>().len() as u32,
             self.predicted(job, Field::Runs),
         );
-        if job.commands.contains("stop") && !self.is_declared(job) {
+        if job.commands.contains("stop") && !job.spec.is_declarable() {
             Verdict::Excused("it was stopped")
         } else if !runs.contains(&active) {
             Verdict::Violated(format!("has {active} active schedules instead of {runs:?}"))
         } else if active == 0 {
             Verdict::Holds
         } else if last.is_some_and(|at| self.world.now().since(*at) < RUN_INTERVAL) {
-            if self.is_declared(job) {
+            if job.spec.is_declarable() {
                 self.version(job, self.history.versions.get(&job.number).copied())
             } else {
                 Verdict::Holds

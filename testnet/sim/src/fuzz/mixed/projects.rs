@@ -3,24 +3,18 @@
 use starling_engine::declared::{Apply, Change, Provenance};
 use starling_wire::{JobSpec, NodeId};
 
-use super::client::Submitted;
 use super::job;
 use super::model::Field;
 use super::plan::Step;
 use super::run::Run;
 
 impl<'a> Run<'a> {
-    /// Whether the last command for a job must win under all faults.
-    pub(super) fn is_declared(&self, job: &Submitted) -> bool {
-        job.spec.is_declarable() && !self.plan.uses("old")
-    }
-
     /// Gives a command on up to two nodes at once.
     pub(super) fn change_project(&mut self, step: &'a Step) -> Option<()> {
         let job = self
             .jobs
             .get(&step.job?)
-            .filter(|job| self.is_declared(job))?;
+            .filter(|job| job.spec.is_declarable())?;
         let (spec, project) = (job.spec.clone(), job.spec.project.clone());
         for (turn, slot) in (0..2).zip(&step.nodes) {
             let node = self.entry_from(*slot)?;
@@ -55,7 +49,7 @@ impl<'a> Run<'a> {
     fn numbers_in(&self, project: &str) -> Vec<u32> {
         self.jobs
             .values()
-            .filter(|job| job.spec.project == project && self.is_declared(job))
+            .filter(|job| job.spec.project == project && job.spec.is_declarable())
             .map(|job| job.number)
             .collect()
     }

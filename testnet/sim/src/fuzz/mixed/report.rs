@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Serialize, Serializer};
 
-use super::features::{FEATURES, Set, is_legal};
+use super::features::{FEATURES, Set};
 use crate::sim::Verdicts;
 
 /// Maximum number of missing pairs that the text names.
@@ -19,14 +19,12 @@ pub(in crate::fuzz) struct Report {
     pub(super) oracles: Verdicts,
 }
 
-fn legal_pairs() -> impl Iterator<Item = (usize, usize)> {
-    let all = (0..FEATURES.len()).flat_map(|b| (0..b).map(move |a| (a, b)));
-    all.filter(|(a, b)| is_legal(FEATURES[*a].name(), FEATURES[*b].name()))
+fn all_pairs() -> impl Iterator<Item = (usize, usize)> {
+    (0..FEATURES.len()).flat_map(|b| (0..b).map(move |a| (a, b)))
 }
 
 fn missing(together: &BTreeMap<usize, Set>) -> BTreeSet<String> {
-    let pairs =
-        legal_pairs().filter(|(a, b)| together.get(a).is_none_or(|set| set & (1 << b) == 0));
+    let pairs = all_pairs().filter(|(a, b)| together.get(a).is_none_or(|set| set & (1 << b) == 0));
     pairs
         .map(|(a, b)| format!("{}+{}", FEATURES[a].name(), FEATURES[b].name()))
         .collect()
@@ -57,7 +55,7 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (missing, all) = (missing(&self.together), legal_pairs().count());
+        let (missing, all) = (missing(&self.together), all_pairs().count());
         write!(
             f,
             "{} of {all} pairs of features were active together",

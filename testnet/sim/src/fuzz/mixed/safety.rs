@@ -397,11 +397,6 @@ impl Run<'_> {
                 && !it.is_fetching(now)
                 && it.spec.volumes.iter().any(|it| it == name)
         });
-        if other.is_some() && !self.world.machines.iter().all(Machine::has_volume_leases) {
-            return Some(Verdict::Excused(
-                "a member runs a version without leases, of which `apply` warns",
-            ));
-        }
         let is_overruled = |it: &Machine| self.history.overruled.contains_key(&it.node);
         if other.is_some_and(|it| is_overruled(machine) || is_overruled(it.0)) {
             return Some(Verdict::Excused(
@@ -420,9 +415,6 @@ impl Run<'_> {
         let is_failover = event.kind == EventKind::VolumeMoved && event.detail.contains("is lost");
         is_failover.then(|| match self.history.minorities.get(&node) {
             None => Verdict::Holds,
-            Some(_) if !self.world.machines[&node].has_volume_leases() => {
-                Verdict::Excused("the node runs a version without votes")
-            }
             Some(since) if self.world.now().since(*since) < DETECTION_TIME => {
                 Verdict::Excused("the partition has just begun")
             }

@@ -28,11 +28,6 @@ impl Machine {
         }
     }
 
-    pub(crate) const fn has_volume_leases(&self) -> bool {
-        // Zero stands for the current version.
-        !matches!(self.fixed.protocol, 1..12)
-    }
-
     /// Removes all tasks, as in a machine crash.
     pub(in crate::sim) fn lose_tasks(&mut self, now: Time) {
         self.write_volumes(now);
@@ -50,7 +45,7 @@ impl World {
                 self.verdicts.count("volume-data", None);
             }
             let had_data = |machine: &Machine| machine.volumes.written.contains_key(name);
-            // Older versions, and jobs with `partition=keep`, create a volume without a majority.
+            // Jobs with `partition=keep` create a volume without a majority.
             let here = self.machines.at(at);
             // No record of the first home may remain either.
             let is_first_term = here
@@ -63,13 +58,8 @@ impl World {
                     .machines
                     .iter()
                     .all(|it| it.node == here.node || it.disk.rows.is_empty());
-            let is_rival = |it: &Machine| {
-                it.node != here.node
-                    && (is_traceless
-                        || spec.writes_in_minority()
-                        || !it.has_volume_leases()
-                        || !here.has_volume_leases())
-            };
+            let is_rival =
+                |it: &Machine| it.node != here.node && (is_traceless || spec.writes_in_minority());
             let is_unaware = || {
                 here.copies_of(name).next().is_none()
                     && self.machines.iter().filter(|it| had_data(it)).all(is_rival)

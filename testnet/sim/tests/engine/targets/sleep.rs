@@ -128,22 +128,6 @@ fn nothing_sleeps_while_an_ingress_is_silent() {
     assert!(world.run_until(5 * MINUTE, |world| count(world) == 0));
 }
 
-#[test]
-fn nothing_sleeps_while_an_older_member_is_alive() {
-    let (mut world, nodes) = cluster(4, 1);
-    world.kill(nodes[3], true);
-    let fixed = &mut world.machines.get_mut(&nodes[3]).unwrap().fixed;
-    fixed.protocol = 8;
-    fixed.labels.retain(|key, _| key == "name");
-    world.boot(nodes[3]);
-    world.run_for(10 * SECOND);
-    serve(&mut world, nodes[1], sleeping(), 0.0);
-    world.run_for(10 * MINUTE);
-    assert_eq!(count(&world), 1);
-    world.kill(nodes[3], true);
-    assert!(world.run_until(5 * MINUTE, |world| count(world) == 0));
-}
-
 /// Each periodic copy of the job from a standby owner restarted the idle time.
 #[test]
 fn a_service_sleeps_after_a_node_has_restarted() {
