@@ -1,5 +1,7 @@
 //! Floating addresses.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -10,7 +12,6 @@ const CONSTRAINT: &str = "floating-address=";
 
 /// A floating address of the ingress or of a service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct AddressView {
     /// The IP address.
     pub address: String,
@@ -29,7 +30,6 @@ pub struct AddressView {
 
 impl AddressView {
     /// The ingress, or the service's qualified name.
-    #[doc(hidden)]
     pub fn user(&self) -> String {
         match (&self.service, &*self.project) {
             (None, _) => "the ingress".to_owned(),
@@ -39,33 +39,61 @@ impl AddressView {
     }
 
     /// Whether the address belongs to the ingress or to another project than this one.
-    #[doc(hidden)]
     pub fn is_foreign_to(&self, project: &str) -> bool {
         self.service.is_none() || self.project != project
     }
 }
 
-/// The job key `address`. It is kept in `constraints`, so that released clients read it and submit it again.
-#[doc(hidden)]
+/// An address in the form in which a job stores it. Invalid text stays, for the job's validation.
+fn canonical(address: &str) -> String {
+    address
+        .parse::<std::net::IpAddr>()
+        .map_or_else(|_| address.to_owned(), |parsed| parsed.to_string())
+}
+
+/// A job stores its floating addresses among its constraints, and responses list them there.
 impl JobRequest {
+    /// Adds a floating address, unless the job has it.
     pub fn add_address(&mut self, address: &str) {
-        let parsed = address.parse::<std::net::IpAddr>();
-        let constraint = CONSTRAINT.to_owned()
-            + &parsed.map_or_else(|_| address.to_owned(), |it| it.to_string());
-        if !self.constraints.contains(&constraint) {
-            self.constraints.push(constraint);
+        let address = canonical(address);
+        if !self.addresses().any(|known| known == address) {
+            self.address.push(address);
         }
     }
 
+    /// The floating addresses in `constraints` and in `address`.
     pub fn addresses(&self) -> impl Iterator<Item = &str> {
-        self.constraints
+        let listed = self
+            .constraints
             .iter()
-            .filter_map(|it| it.strip_prefix(CONSTRAINT))
+            .filter_map(|text| text.strip_prefix(CONSTRAINT));
+        listed.chain(self.address.iter().map(String::as_str))
     }
 
-    pub fn take_addresses(&mut self) -> Vec<String> {
-        let addresses = self.addresses().map(str::to_owned).collect();
-        self.constraints.retain(|it| !it.starts_with(CONSTRAINT));
-        addresses
+    /// Moves all floating addresses to `address`.
+    pub fn separate_addresses(&mut self) {
+        self.address = self.addresses().map(str::to_owned).collect();
+        self.constraints
+            .retain(|text| !text.starts_with(CONSTRAINT));
+    }
+
+    /// Moves `address` to the end of `constraints`.
+    pub fn inline_addresses(&mut self) {
+        let mut known = BTreeSet::from_iter(self.constraints.iter().cloned());
+        for address in std::mem::take(&mut self.address) {
+            let constraint = format!("{CONSTRAINT}{}", canonical(&address));
+            if known.insert(constraint.clone()) {
+                self.constraints.push(constraint);
+            }
+        }
+    }
+
+    /// Adds constraints behind the present ones and the addresses. Nodes compare them in order, so another order would
+    /// make another version of a running service.
+    pub fn add_constraints(&mut self, constraints: impl IntoIterator<Item = String>) {
+        for constraint in constraints {
+            self.inline_addresses();
+            self.constraints.push(constraint);
+        }
     }
 }

@@ -10,7 +10,6 @@ use crate::{AddUser, Problem};
 /// Settings of backups. Those that are omitted keep their values.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct SetBackup {
     /// A cron pattern. Default: `0 3 * * *`.
     pub schedule: Option<String>,
@@ -29,7 +28,6 @@ pub struct SetBackup {
 /// A request to create a repository, and to back up to it from now on.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct InitBackup {
     /// An absolute directory, `sftp:USER@HOST:/PATH` or `s3:URL`.
     pub repository: String,
@@ -42,7 +40,6 @@ pub struct InitBackup {
 /// The result of creating a repository.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct BackupKey {
     /// The text of the key file. It is returned only once.
     pub key: String,
@@ -53,7 +50,6 @@ pub struct BackupKey {
 /// The settings and the state of backups.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct BackupStatus {
     /// The location of the repository.
     pub repository: String,
@@ -80,7 +76,6 @@ pub struct BackupStatus {
 /// One backup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct BackupView {
     /// Twelve hexadecimal digits.
     pub id: String,
@@ -101,7 +96,6 @@ pub struct BackupView {
 /// Selects a backup. The default is the latest.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct SelectBackup {
     /// The backup's ID.
     pub id: Option<String>,
@@ -112,7 +106,6 @@ pub struct SelectBackup {
 /// A request to restore a backup.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RestoreBackup {
     /// The text of the key file.
     pub key: String,
@@ -137,7 +130,6 @@ pub struct RestoreBackup {
 /// The progress of an operation on backups.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct BackupProgress {
     /// The current step, for display.
     pub step: String,
@@ -153,7 +145,6 @@ pub struct BackupProgress {
 /// The result of an operation on backups.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct BackupResult {
     /// The backup that was made, verified or restored; or all backups, oldest first.
     pub backups: Vec<BackupView>,

@@ -14,7 +14,6 @@ pub const MAX_LISTED_TASKS: usize = 4_096;
 
 /// The response to a retry request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Retried {
     /// Job ID. A retry keeps the ID and the task indexes.
     pub job: String,
@@ -33,7 +32,6 @@ impl Retried {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = ScaleRequest)]
-#[non_exhaustive]
 pub struct ScalePool {
     /// Desired number of tasks. 0 stops all of them and keeps the job.
     pub count: u32,
@@ -44,7 +42,6 @@ pub struct ScalePool {
 
 /// The response to a renew request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Renewed {
     /// Job ID.
     pub job: String,
@@ -61,7 +58,6 @@ impl Renewed {
 
 /// Selects when a request for offers returns.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct OfferQuery {
     /// Maximum time to wait in milliseconds, at most [`MAX_OFFER_WAIT_MS`].
     pub wait_ms: u64,
@@ -78,7 +74,6 @@ impl OfferQuery {
 
 /// The open offers of a job, and the watched tasks that have finished.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Offers {
     /// Job ID.
     pub job: String,
@@ -104,7 +99,6 @@ impl Offers {
 
 /// Capacity on a node that is held for a task until a framework launches or declines it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TaskOffer {
     /// The task, `JOB.INDEX`.
     pub task: String,
@@ -144,7 +138,6 @@ impl TaskOffer {
 /// A request to accept an offer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct LaunchRequest {
     /// Program and arguments. Default: the job's `command`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -163,7 +156,6 @@ pub struct LaunchRequest {
 /// A request to decline an offer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct DeclineRequest {
     /// Time for which the job gets no offer from this node, in seconds or with a unit (`60s`), at most `1h`. Default:
     /// `5s`.
@@ -176,7 +168,6 @@ pub struct DeclineRequest {
 
 /// The response to a launch or decline request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct OfferAnswered {
     /// The task, `JOB.INDEX`.
     pub task: String,

@@ -8,7 +8,6 @@ use crate::NodeRef;
 /// A request to order and renew a certificate with a DNS challenge. It replaces the earlier one for its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct AddCertificate {
     /// A host name, or `*.DOMAIN`.
     pub name: String,
@@ -24,7 +23,6 @@ pub struct AddCertificate {
 /// A request to stop renewing a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RemoveCertificate {
     /// The name with which it was added.
     pub name: String,
@@ -33,7 +31,6 @@ pub struct RemoveCertificate {
 /// A certificate that is ordered with a DNS challenge.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CertificateView {
     /// A host name, or `*.DOMAIN`.
     pub name: String,

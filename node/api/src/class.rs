@@ -95,7 +95,6 @@ pub struct InterferenceView {
 
 /// An estimate of how much one class slows down another, and the measurements of that pair.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct PairView {
     /// The estimate.
     #[serde(flatten)]

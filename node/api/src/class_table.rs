@@ -5,7 +5,6 @@ use utoipa::ToSchema;
 
 /// The learned measurements of a cluster, from which another cluster can start.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ClassTable {
     /// Version of the format. Currently 1.
     pub version: u32,
@@ -38,7 +37,6 @@ impl ClassTable {
 
 /// The measurements of one class.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TableClass {
     /// Class name.
     pub name: String,
@@ -48,7 +46,6 @@ pub struct TableClass {
 
 /// The measurements of a class under one condition.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TableCell {
     /// The condition, as in `/v1/classes`. In addition, `beside:PLATFORM/CLASS` is the run time next to another class, and
     /// `failed:PLATFORM/CLASS` counts failures there. Both names are hashed, and the class `0` means alone.
@@ -63,7 +60,6 @@ pub struct TableCell {
 
 /// The result of an import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ClassesImported {
     /// Number of classes of which at least one cell was imported.
     pub classes: u32,

@@ -45,7 +45,7 @@ pub struct Client {
     target: Arc<Target>,
     idle: Arc<Mutex<Option<Link>>>,
     /// Set if the client uses TLS.
-    remote: Option<Arc<std::sync::Mutex<remote::Remote>>>,
+    remote: Option<Arc<parking_lot::Mutex<remote::Remote>>>,
     ticket: Option<Arc<str>>,
 }
 
@@ -130,7 +130,6 @@ impl Client {
     }
 
     /// Makes the daemon treat the requests as those of the user for whom it issued `ticket`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_ticket(mut self, ticket: &str) -> Self {
         self.ticket = Some(ticket.into());
@@ -321,8 +320,7 @@ impl Client {
         self.stream(&query.path(job, LogOptions::default())).await
     }
 
-    /// Like [`Self::job_logs`], with times or for the previous attempt. An older daemon refuses all but the default
-    /// options with the code `bad_request`.
+    /// Like [`Self::job_logs`], with times or for the previous attempt.
     pub async fn job_logs_with(
         &self,
         job: &str,

@@ -42,7 +42,6 @@ pub struct ResultsView {
 
 /// The location of a task's output files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TaskResults {
     /// The task, `JOB.INDEX`.
     pub task: String,

@@ -46,7 +46,6 @@ pub struct Credential {
 
 /// An error from parsing or creating a credential. It never quotes the credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum CredentialError {
     /// The text does not start like a credential.
     #[error("the text is not a line or token from `starling user add`")]

@@ -3,11 +3,10 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::JobRequest;
+use crate::{JobRequest, UpdateRequest};
 
 /// Services and schedules that should run. The cluster creates, updates and scales their jobs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 #[serde(default, deny_unknown_fields)]
 pub struct Declaration {
     /// The definitions. Each has a name and the project.
@@ -30,7 +29,6 @@ pub struct Declaration {
 
 /// A file of a revision.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct SourceFile {
     /// The file's name, without its directory.
     pub name: String,
@@ -44,7 +42,6 @@ pub struct SourceFile {
 /// The options with which manifests were applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SourceContext {
     /// The namespace of the objects that name none.
     pub namespace: String,
@@ -60,9 +57,8 @@ pub struct SourceContext {
 
 /// The declared services and schedules of a project.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DeclaredProject {
-    /// Whether this node accepts declarations. It does not if it is a worker, or a member runs an older version.
+    /// Whether this node accepts declarations. It does not if it is a worker.
     pub declares: bool,
     /// Whether `down` was the last command for the whole project.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -85,12 +81,15 @@ pub struct DeclaredProject {
 
 /// A declared service or schedule.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DeclaredService {
     /// Its name in the project.
     pub name: String,
     /// Identifies its declared definition.
     pub definition: String,
+    /// The update settings of that definition. They change without a new job, so its job may have earlier ones. Omitted
+    /// if it should not run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update: Option<UpdateRequest>,
     /// How far the last command has been carried out.
     pub state: DeclaredState,
     /// ID of its newest job, except an update that was rolled back.
@@ -104,7 +103,6 @@ pub struct DeclaredService {
 /// The state of a declared service or of a revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum DeclaredState {
     /// An update is in progress.
     Updating,
@@ -124,7 +122,6 @@ pub enum DeclaredState {
 
 /// The state that an `apply` or a rollback has declared.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct RevisionView {
     /// Its number, which increases within the project.
     pub revision: u32,
@@ -149,7 +146,6 @@ pub struct RevisionView {
 
 /// Selects a revision of a project.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 #[serde(default, deny_unknown_fields)]
 pub struct RevisionRef {
     /// Its number. Default: the latest.

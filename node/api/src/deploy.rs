@@ -9,7 +9,6 @@ use utoipa::ToSchema;
 /// that needs them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct DeployRequest {
     /// A TOML job file, a Compose file or Kubernetes manifests. The format is detected.
     pub text: String,
@@ -40,7 +39,6 @@ impl DeployRequest {
 /// The jobs and projects that a deployment would change.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct CheckRequest {
     /// The jobs that would be submitted or declared. Their files need not be uploaded.
     pub jobs: Vec<crate::JobRequest>,
@@ -69,7 +67,6 @@ pub struct RolloutCheck {
 
 /// The result of a check that has passed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Checked {
     /// Number of jobs that were checked.
     pub jobs: usize,
@@ -77,7 +74,6 @@ pub struct Checked {
 
 /// The changes that applying a file would make.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct PlanView {
     /// Project of the file's jobs; empty if they have none.
     pub project: String,
@@ -94,7 +90,6 @@ pub struct PlanView {
 
 /// One job of a plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct StepView {
     /// Job name; empty if the job has none.
     pub name: String,
@@ -114,7 +109,6 @@ pub struct StepView {
 
 /// A changed value of a job. Values are in JSON notation, `(none)` or `(hidden)`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Difference {
     /// The key, such as `image` or `env.PORT`.
     pub key: String,
@@ -127,7 +121,6 @@ pub struct Difference {
 /// The planned action for a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum PlanAction {
     /// The job is not running and is submitted.
     #[default]
@@ -145,7 +138,6 @@ pub enum PlanAction {
 /// A progress event of an apply or a down request. A failure ends the stream with an event named `error`, whose data is
 /// an `ApiError`. Success ends it with the kind `done`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DeployEvent {
     /// The kind of event.
     pub kind: DeployEventKind,
@@ -170,7 +162,6 @@ impl DeployEvent {
 /// The kind of a progress event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum DeployEventKind {
     /// A progress message.
     #[default]
@@ -185,7 +176,6 @@ pub enum DeployEventKind {
 
 /// The outcome for one job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Applied {
     /// Job ID.
     pub job: String,
@@ -215,7 +205,6 @@ impl Applied {
 
 /// A job as a job file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct JobFileView {
     /// The TOML text. Applying it leaves the job unchanged; applying an edited copy changes only this job.
     pub text: String,

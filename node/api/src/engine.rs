@@ -69,7 +69,6 @@ pub struct RuntimeRequest {
 /// The options with which each node creates a container network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct NetworkRequest {
     /// Options of the bridge driver, for example `{ "com.docker.network.driver.mtu" = "1400" }`. Default: none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

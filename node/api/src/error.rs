@@ -29,9 +29,6 @@ pub mod codes {
     pub const TOO_LARGE: &str = "too_large";
     /// The job or task has already finished.
     pub const ALREADY_FINISHED: &str = "already_over";
-    /// The former name of [`ALREADY_FINISHED`].
-    #[deprecated = "renamed to `ALREADY_FINISHED`"]
-    pub const ALREADY_OVER: &str = ALREADY_FINISHED;
     /// No node in the cluster can ever run the task.
     pub const IMPOSSIBLE: &str = "impossible";
     /// A bounded queue is full; retry later.

@@ -47,7 +47,6 @@ macro_rules! kinds {
             pub const ALL: &'static [Self] = &[$(Self::$kind,)+];
 
             /// The lines of the kind's description.
-            #[doc(hidden)]
             pub const fn description(self) -> &'static [&'static str] {
                 match self {
                     $(Self::$kind => &[$($doc),+],)+
@@ -159,6 +158,12 @@ kinds! {
     JobAwake = "job-awake",
     /// A published name has no valid certificate, and the first attempt to order one failed.
     CertificateMissing = "certificate-missing",
+    /// A node took a floating address.
+    AddressTaken = "address-taken",
+    /// A node released a floating address.
+    AddressReleased = "address-released",
+    /// A node cannot take or hold a floating address, for example because another machine uses it.
+    AddressFailed = "address-failed",
 }
 
 impl fmt::Display for EventKind {

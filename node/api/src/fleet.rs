@@ -9,7 +9,6 @@ use crate::{JobRequest, NodeRef, Quantity};
 
 /// A request to continue a staged update.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 #[serde(default, deny_unknown_fields)]
 pub struct Promotion {
     /// Whether all remaining stages are promoted. Default: false.
@@ -21,7 +20,6 @@ pub struct Promotion {
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Freshness {
     /// The image was built or loaded on a node.
     Local,
@@ -39,7 +37,6 @@ pub enum Freshness {
 
 /// An image of a job, compared with its registry.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ImageCheck {
     /// The job's project.
     pub project: String,
@@ -62,7 +59,6 @@ pub struct ImageCheck {
 
 /// Selects the images to compare.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 #[serde(default, deny_unknown_fields)]
 pub struct ImageQuery {
     /// Default: all projects that the caller may use.
@@ -71,7 +67,6 @@ pub struct ImageQuery {
 
 /// A request to pull the images of jobs that are about to be applied through the same node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 #[serde(default, deny_unknown_fields)]
 pub struct PullImages {
     /// The definitions.
@@ -80,7 +75,6 @@ pub struct PullImages {
 
 /// A git branch that a project is kept equal to.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 #[serde(default, deny_unknown_fields)]
 pub struct FollowRequest {
     /// An `https://`, `http://`, `git://` or `ssh://` URL, or `USER@HOST:PATH`.
@@ -97,7 +91,6 @@ pub struct FollowRequest {
 
 /// A project that follows a repository.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 #[serde(default)]
 pub struct FollowView {
     /// The project.
@@ -123,18 +116,15 @@ pub struct FollowView {
 }
 
 /// The last line of `apply-commit` if it has yet to remove jobs, and must run again.
-#[doc(hidden)]
 pub const DEFERRED: &str = "the removals wait for the updates";
 
 /// A commit ID as users see it.
-#[doc(hidden)]
 pub fn short_commit(id: &str) -> &str {
     id.get(..10).unwrap_or(id)
 }
 
 /// A change to the labels of a node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 #[serde(default, deny_unknown_fields)]
 pub struct LabelChange {
     /// The new values. `null` removes a label.
@@ -145,7 +135,6 @@ pub struct LabelChange {
 
 /// The labels that users have given a node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct NodeLabels {
     /// The node.
     pub node: NodeRef,
@@ -155,7 +144,6 @@ pub struct NodeLabels {
 
 /// A request to upgrade all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 #[serde(default, deny_unknown_fields)]
 pub struct UpgradeRequest {
     /// The hash of each uploaded package, by its file name.
@@ -164,7 +152,6 @@ pub struct UpgradeRequest {
 
 /// The latest upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct UpgradeView {
     /// Identifies the upgrade.
     pub id: String,
@@ -179,7 +166,6 @@ pub struct UpgradeView {
 
 /// A node's part in an upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct NodeUpgrade {
     /// The node.
     pub node: NodeRef,
@@ -195,7 +181,6 @@ pub struct NodeUpgrade {
 }
 
 /// The properties of a package that its file name states.
-#[doc(hidden)]
 #[derive(Debug, PartialEq, Eq)]
 pub struct PackageName<'a> {
     pub version: &'a str,

@@ -10,7 +10,6 @@ use crate::{JobState, JobSummary};
 /// The condition of a job, in one word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum JobCondition {
     /// A task has crashed three times in a row, and is still being restarted.
     CrashLooping,
@@ -96,7 +95,6 @@ impl fmt::Display for JobCondition {
 /// How much attention something needs, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum HealthLevel {
     /// Nothing runs, as intended.
     Idle,
@@ -130,7 +128,6 @@ impl HealthLevel {
 
 /// The health of a job, as its acting owner computes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct JobHealth {
     /// The condition.
     pub state: JobCondition,
@@ -189,7 +186,7 @@ impl JobHealth {
 }
 
 impl JobSummary {
-    /// Returns the job's health. If its owner is too old to report one, it is derived from the task counts.
+    /// Returns the job's health. If the summary has none, it is derived from the task counts.
     pub fn health(&self) -> JobHealth {
         if let Some(health) = &self.health {
             return health.clone();

@@ -5,7 +5,6 @@ use utoipa::ToSchema;
 
 /// The image that a job runs on nodes of one CPU architecture.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ImageIdView {
     /// The architecture as images name it, for example `amd64`.
     pub arch: String,
@@ -27,7 +26,6 @@ pub struct ImageIdView {
 
 /// Whether the image name of a job refers to another image by now.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ImageStatus {
     /// The images that the job runs; empty if it records none.
     pub recorded: Vec<ImageIdView>,

@@ -115,7 +115,7 @@ pub struct JobSummary {
     /// with a `finish` target have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<TargetView>,
-    /// The job's health. Nodes of version 0.2.0 and earlier omit it.
+    /// The job's health.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<JobHealth>,
 }
@@ -155,7 +155,7 @@ pub struct JobDetail {
     pub image_ids: Vec<ImageIdView>,
     /// The nodes that store the job, in failover order. `owner` is the acting one.
     pub owners: Vec<NodeRef>,
-    /// Number of owners known to have the complete job on disk. Older nodes report 0.
+    /// Number of owners known to have the complete job on disk.
     #[serde(default)]
     pub copies: u32,
     /// Tasks in index order; empty if they were not requested.

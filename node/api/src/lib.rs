@@ -5,7 +5,6 @@
 //! milliseconds since 1970 (`_at_ms`), sizes in bytes and CPU in millicores.
 
 mod address;
-#[doc(hidden)]
 pub mod authority;
 mod backup;
 mod batch;
@@ -41,27 +40,20 @@ mod resident;
 mod run;
 mod secrets;
 mod service;
-#[doc(hidden)]
 pub mod sessions;
 mod sharing;
 mod sse;
 mod status;
 mod stream;
-#[doc(hidden)]
 pub mod text;
-#[doc(hidden)]
 pub mod tls;
 mod traefik;
 mod update;
-#[doc(hidden)]
-pub mod update_keys;
-#[doc(hidden)]
 pub mod usage;
 mod users;
 mod volume;
 mod volume_archive;
 mod volume_status;
-#[doc(hidden)]
 pub mod whatif;
 mod why;
 
@@ -104,7 +96,6 @@ pub use policy::{
     JobPriority, OverlapPolicy, PartitionPolicy, PullPolicy, ReconcilePolicy, RestartPolicy,
 };
 pub use quantity::Quantity;
-#[doc(hidden)]
 pub use request::On;
 pub use request::{
     BasicAuthRequest, FileEntry, FileRequest, ForwardAuthRequest, HealthRequest, InlineFile,
@@ -139,11 +130,3 @@ pub use why::*;
 
 /// The file in a data directory that holds the bearer token of the TCP API, mode 0600.
 pub const TOKEN_FILE: &str = "api.token";
-
-/// The former name of [`RuntimeRequest`].
-#[deprecated = "renamed to `RuntimeRequest`"]
-pub type EngineRequest = RuntimeRequest;
-
-/// The former name of [`SlowdownView`].
-#[deprecated = "renamed to `SlowdownView`"]
-pub type PromiseView = SlowdownView;

@@ -8,7 +8,6 @@ use crate::NodeRef;
 /// How a link reaches the other node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum LinkRoute {
     /// One node dialed an address of the other.
     Direct,
@@ -23,7 +22,6 @@ pub enum LinkRoute {
 
 /// The link to another node, or the failure to make one.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct LinkView {
     /// The other node.
     pub node: NodeRef,

@@ -31,7 +31,7 @@ pub struct LogChunk {
     /// The data in base64, if it is not valid UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base64: Option<String>,
-    /// Byte offset in the stream. A gap after the previous chunk means that output was discarded. Older nodes omit it.
+    /// Byte offset in the stream. A gap after the previous chunk means that output was discarded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<u64>,
 }
@@ -99,7 +99,6 @@ impl TaskLog {
 
 /// Selects output by attempt and by time. Each field is a query parameter of the log endpoints.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LogOptions {
     /// Read the last attempt that ended and was or will be followed by another. The stream is not followed.
     pub previous: bool,
@@ -111,7 +110,6 @@ pub struct LogOptions {
 
 /// An item of a log stream: a chunk of output or an end marker, with its time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct LogEntry {
     /// The output or end marker.
     #[serde(flatten)]

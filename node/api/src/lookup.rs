@@ -44,7 +44,6 @@ pub fn resolve_node(
     }
 }
 
-#[doc(hidden)]
 pub fn ambiguous(message: &str, remedy: &str, found: impl Iterator<Item = String>) -> ApiError {
     let error = ApiError::new(codes::AMBIGUOUS, message).with_remedy(remedy);
     found

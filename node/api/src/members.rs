@@ -10,7 +10,6 @@ use crate::{NodeRef, Quantity, RestoredSecrets};
 /// How a cluster admits nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum TrustMode {
     /// There is no membership log. Every node that knows the cluster secret is an admin.
     #[default]
@@ -34,7 +33,6 @@ impl fmt::Display for TrustMode {
 /// The role of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum MemberRole {
     /// Can run any program on any node, and change the membership.
     #[default]
@@ -55,7 +53,6 @@ impl fmt::Display for MemberRole {
 /// Whether a node is admitted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Admission {
     /// The node is a member.
     #[default]
@@ -81,7 +78,6 @@ impl fmt::Display for Admission {
 
 /// The membership of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct MemberView {
     /// The node.
     pub node: NodeRef,
@@ -104,7 +100,6 @@ pub struct MemberView {
 /// Whether a join token admits nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum JoinTokenState {
     /// The token admits nodes.
     #[default]
@@ -130,7 +125,6 @@ impl fmt::Display for JoinTokenState {
 
 /// A join token, without its key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct JoinTokenView {
     /// Token ID. It is not secret.
     pub id: String,
@@ -155,7 +149,6 @@ pub struct JoinTokenView {
 
 /// The membership of the cluster, as known to the responding node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TrustView {
     /// How the cluster admits nodes.
     pub mode: TrustMode,
@@ -175,7 +168,6 @@ pub struct TrustView {
 
 impl TrustView {
     /// The warning about a project that has a deployer and is not isolated.
-    #[doc(hidden)]
     pub fn isolation_warning(project: &str) -> String {
         format!(
             "project {project} has a deployer but is not isolated, so its tasks can reach those of other projects; \
@@ -184,7 +176,6 @@ impl TrustView {
     }
 
     /// The warnings other than those about isolation, which is a choice.
-    #[doc(hidden)]
     pub fn problems(&self) -> Vec<String> {
         let advice: Vec<_> = self
             .unisolated
@@ -199,7 +190,6 @@ impl TrustView {
 /// The settings of a join token. The default is an admin token without limits.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct NewJoinToken {
     /// The role of the nodes that it admits.
     pub role: MemberRole,
@@ -214,7 +204,6 @@ pub struct NewJoinToken {
 /// A change to the membership. Nodes are named by name or ID prefix.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "action", rename_all = "kebab-case", deny_unknown_fields)]
-#[non_exhaustive]
 pub enum TrustChange {
     /// Issues a join token. Unix socket only.
     IssueToken {
@@ -265,7 +254,6 @@ pub enum TrustChange {
 /// A change that is authorised by the recovery key.
 #[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RecoveryRequest {
     /// The line that `starling recovery-key` printed.
     pub key: String,
@@ -283,7 +271,6 @@ impl fmt::Debug for RecoveryRequest {
 /// The result of a change to the membership. Fields that do not apply to the change are omitted.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct TrustChanged {
     /// The new join token. Anyone who has it can join the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]

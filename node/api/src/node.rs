@@ -166,10 +166,8 @@ pub struct ContainersView {
 
 impl NodeView {
     /// The label of a node that cannot listen at the service address of a running process, with the port.
-    #[doc(hidden)]
     pub const BLOCKED_PORT: &str = "blocked-service-port";
     /// The label of a node with tasks that started before their projects were isolated, with those projects.
-    #[doc(hidden)]
     pub const UNISOLATED_TASKS: &str = "unisolated-tasks";
 
     /// Returns the node's ID and name.

@@ -10,7 +10,6 @@ use crate::NodeRef;
 /// The state of a job's target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum TargetState {
     /// There are too few measurements yet.
     #[default]
@@ -47,7 +46,6 @@ impl fmt::Display for TargetState {
 /// The kind of a target, which sets the unit of its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum TargetKind {
     /// The 95th percentile of the latency, in milliseconds.
     P95,
@@ -64,7 +62,6 @@ pub enum TargetKind {
 
 /// The current state of a job with `target` or `sleep_after`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TargetView {
     /// The state.
     pub state: TargetState,
@@ -99,7 +96,6 @@ impl Eq for TargetView {}
 
 /// An amount of CPU and memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct SizeView {
     /// CPU in millicores.
     pub cpu_millis: u32,
@@ -109,7 +105,6 @@ pub struct SizeView {
 
 /// The size and usage of a running task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TaskUsageView {
     /// Index in the job.
     pub index: u32,
@@ -132,7 +127,6 @@ pub struct TaskUsageView {
 
 /// A class whose activity makes a service wait for a CPU, or such a service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct StallView {
     /// The name of the other class.
     pub class: String,
@@ -142,7 +136,6 @@ pub struct StallView {
 
 /// The requests that all ingress nodes have sent to a job in about the last minute.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct RequestsView {
     /// Requests per second.
     pub per_second: f64,
@@ -154,7 +147,6 @@ pub struct RequestsView {
 
 /// The CPU that a service needs, in cores of the fastest platform: `cores = per_second * cost_ms / 1000 + margin`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct NeedView {
     /// The total.
     pub cores: f64,
@@ -171,7 +163,6 @@ pub struct NeedView {
 
 /// One point of a job's chart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct SampleView {
     /// The end of the period, in milliseconds since 1970.
     pub at_ms: u64,
@@ -190,7 +181,6 @@ pub struct SampleView {
 
 /// A change of the size, count or place of a job's tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DecisionView {
     /// Time of the decision, in milliseconds since 1970.
     pub at_ms: u64,
@@ -200,7 +190,6 @@ pub struct DecisionView {
 
 /// A job's target, usage and sizing decisions. The history begins when the acting owner began to act for the job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct PerformanceView {
     /// Job ID.
     pub job: String,
@@ -238,7 +227,6 @@ pub struct PerformanceView {
 
 /// The size and duration that earlier runs of a job's class predict for each task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct EstimateView {
     /// Number of measurements behind the estimate. If it is 0, the other fields are omitted.
     pub runs: u32,

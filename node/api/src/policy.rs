@@ -93,7 +93,6 @@ pub enum RestartPolicy {
 )]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum JobPriority {
     /// Also uses CPU that other tasks have reserved but leave idle, and needs no quota.
     BestEffort,

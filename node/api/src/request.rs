@@ -16,6 +16,7 @@ use serde::de::value::SeqAccessDeserializer;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
+use utoipa::openapi::{Array, Object, OneOf, RefOr, Schema, Type};
 
 use crate::{
     JobPriority, OverlapPolicy, PartitionPolicy, PullPolicy, Quantity, ReadyRequest,
@@ -24,7 +25,6 @@ use crate::{
 
 pub use files::{FileEntry, FileRequest, InlineFile};
 pub use items::ItemSource;
-#[doc(hidden)]
 pub use on::On;
 pub use route::{BasicAuthRequest, ForwardAuthRequest, PathMatch, RouteProtocol, RouteRequest};
 pub use sizing::{TargetRequest, TaskCount};
@@ -142,6 +142,15 @@ pub struct JobRequest {
     /// `ADDRESS` is an IPv4 address of the node. For a container, a `NODE_PORT` of 0 takes a free port. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<String>,
+    /// Services only. Free IPv4 or IPv6 addresses of the LAN, at most 4, which a node with a ready task holds. Responses
+    /// list each as the constraint `floating-address=ADDRESS`. Default: none.
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "one_or_more"
+    )]
+    #[schema(value_type = OneOrMore)]
+    pub address: Vec<String>,
     /// Ingress routes: `HOST=PORT` or `HOST/PATH=PORT`. Nodes started with `--ingress` route matching requests to that
     /// port of a ready task. `=PORT` defaults to the `"auto"` port of `expose`, the port of `ready`, or the only TCP
     /// port in `ports`. Takes a string or a list. Default: none.
@@ -401,7 +410,6 @@ pub struct JobRequest {
 /// The CPU and memory that a task reserves. The task can use more, up to its limits, while its node has some to spare.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Reservation {
     /// CPU in cores (`0.2`) or millicores (`200m`). Tasks that compete for a node's CPU get it in this proportion.
     /// Default: the job's `cpu`, or else `100m`.
@@ -499,6 +507,21 @@ pub struct VmRequest {
 const fn one() -> u32 {
     1
 }
+
+/// A string or a list of strings.
+struct OneOrMore;
+
+impl utoipa::PartialSchema for OneOrMore {
+    fn schema() -> RefOr<Schema> {
+        let text = || Object::with_type(Type::String);
+        OneOf::builder()
+            .item(text())
+            .item(Array::new(text()))
+            .into()
+    }
+}
+
+impl ToSchema for OneOrMore {}
 
 /// Deserializes a string or a list of strings.
 fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {

@@ -7,7 +7,6 @@ use utoipa::ToSchema;
 
 /// The response to a trigger request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Triggered {
     /// The ID of the new run; of the first one if each node has its own.
     pub job: String,
@@ -17,7 +16,6 @@ pub struct Triggered {
 
 /// The scheduled job that started a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct RunOfView {
     /// Its ID.
     pub job: String,
@@ -29,7 +27,6 @@ pub struct RunOfView {
 
 /// The latest run of a scheduled job or of its earlier versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct LastRun {
     /// Its ID; one for each node if each node has its own run.
     pub jobs: Vec<String>,
@@ -45,7 +42,6 @@ pub struct LastRun {
 /// How a run ended. Of several runs on different nodes the worst result counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum RunResult {
     /// All tasks succeeded.
     Succeeded,

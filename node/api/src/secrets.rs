@@ -10,7 +10,6 @@ use crate::NodeRef;
 /// One version of a secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SecretView {
     /// The project whose jobs can use the secret; empty for the jobs without a project.
     pub project: String,
@@ -43,7 +42,6 @@ impl SecretView {
 /// A request to store a value. It creates no version if the latest one has this value.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct SetSecret {
     /// The secret's project. Default: none, for the jobs without a project.
     #[serde(default)]
@@ -73,7 +71,6 @@ impl fmt::Debug for SetSecret {
 /// The result of storing a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SecretStored {
     /// The version that has the value; omitted if a dry run found none.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -91,7 +88,6 @@ pub struct SecretStored {
 /// The result of restoring secrets with the recovery key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct RestoredSecrets {
     /// Number of secrets that were recovered from backups and host copies. The versions of a secret count once.
     pub count: usize,
@@ -102,7 +98,6 @@ pub struct RestoredSecrets {
 /// A backup of the secrets of one admin node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SecretBackup {
     /// The node that signed it.
     pub node: NodeRef,
@@ -113,7 +108,6 @@ pub struct SecretBackup {
 /// A request to remove all versions of a secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RemoveSecret {
     /// The secret's project. Default: none.
     #[serde(default)]

@@ -13,7 +13,6 @@ pub const NO_LIMIT: &str = "none";
 /// A project's settings and usage. Amounts are listed by resource: `cpu` in millicores, `memory` and `disk` in bytes,
 /// and named resources in thousandths of an item.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ProjectView {
     /// Project name; empty for the jobs without a project.
     pub name: String,
@@ -42,14 +41,13 @@ pub struct ProjectView {
 
 /// A list of projects.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ProjectList {
     /// The projects, sorted by name.
     pub items: Vec<ProjectView>,
     /// Nodes that did not respond in time. The usage of the jobs that they own is missing.
     #[serde(default)]
     pub silent: Vec<NodeRef>,
-    /// Nodes that run a version without weights and quotas. The jobs that they own are neither counted nor limited.
+    /// Always empty, because every node supports weights and quotas.
     #[serde(default)]
     pub outdated: Vec<NodeRef>,
     /// The steps that remain after a change; omitted if empty.
@@ -60,7 +58,6 @@ pub struct ProjectList {
 /// A change to a project's settings. Omitted settings keep their values.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct SetProject {
     /// Project name; empty for the jobs without a project. The project need not have jobs.
     pub name: String,
@@ -84,7 +81,6 @@ pub struct SetProject {
 
 /// The capacity that a node has set aside for particular jobs and tasks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct AllocationsView {
     /// The node.
     pub node: NodeRef,
@@ -96,7 +92,6 @@ pub struct AllocationsView {
 
 /// Capacity that a node keeps for tasks that cannot start yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct HoldView {
     /// Job ID.
     pub job: String,
@@ -116,7 +111,6 @@ pub struct HoldView {
 
 /// An item of a named resource that is assigned to a task.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ItemView {
     /// `JOB.INDEX`.
     pub task: String,
@@ -131,7 +125,6 @@ pub struct ItemView {
 /// A request to spread the replicas of services evenly again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RebalanceRequest {
     /// Job name, ID or unique ID prefix. Default: all services.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -140,7 +133,6 @@ pub struct RebalanceRequest {
 
 /// A service whose replicas are not spread evenly.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ImbalanceView {
     /// Job ID.
     pub job: String,

@@ -16,7 +16,6 @@ pub const LOW_DISK: f64 = 0.05;
 
 /// Something that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Problem {
     /// `warning` or `error`.
     pub level: HealthLevel,
@@ -37,7 +36,6 @@ pub struct Problem {
 }
 
 impl Problem {
-    #[doc(hidden)]
     pub const fn new(level: HealthLevel, text: String) -> Self {
         Self {
             level,
@@ -52,7 +50,6 @@ impl Problem {
 
 /// The state of the whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ClusterStatus {
     /// The level of the worst problem, or `ok`.
     pub level: HealthLevel,
@@ -75,7 +72,6 @@ impl ClusterStatus {
     }
 
     /// Like [`ClusterStatus::new`], with problems that the lists do not show.
-    #[doc(hidden)]
     pub fn with_problems(
         nodes: &[NodeView],
         jobs: &Answer<JobSummary>,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::Quantity;
+use crate::{ApiError, JobRequest, Quantity};
 
 /// A readiness check, which probes a port or runs a command.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -30,7 +30,7 @@ pub struct ReadyRequest {
 
 /// Rolling update settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table such as { at_once = 2 }")]
 pub struct UpdateRequest {
     /// Whether to start the new task or stop the old task first. Default: `start-first`, unless a port, a volume or a
     /// lack of free capacity requires `stop-first`.
@@ -49,6 +49,60 @@ pub struct UpdateRequest {
     /// Action to take when a new task does not become ready. Default: `rollback`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_failure: Option<UpdateFailure>,
+    /// Number of new tasks that run until the update is promoted. The update is rolled back if they answer requests
+    /// clearly worse than the old ones. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<u32>,
+    /// Services on each node only. One constraint for each wave of nodes, such as `ring=early`; at most 16. The
+    /// remaining nodes form the last wave. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waves: Vec<String>,
+    /// Time for which the canaries or a wave must run before the update continues, in seconds or with a unit (`1h`).
+    /// Default: `"manual"`, which waits for `starling promote`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promote: Option<Quantity>,
+    /// Cron schedule on which newer images are deployed from their registries, in UTC unless it begins with
+    /// `CRON_TZ=ZONE`. Requires a project. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pull: Option<String>,
+}
+
+impl JobRequest {
+    /// Moves the constraints `update.canary=`, `update.wave=`, `update.promote=` and `update.pull=` to `update`, whose own
+    /// keys take precedence. Release 0.4.0 wrote these keys in that form, and stored files and requests have it.
+    pub fn read_update_constraints(&mut self) -> Result<(), ApiError> {
+        let mut take = |prefix: &str| {
+            let own = self
+                .constraints
+                .extract_if(.., |text| text.starts_with(prefix));
+            Vec::from_iter(own.map(|text| text[prefix.len()..].to_owned()))
+        };
+        let canary = take("update.canary=").pop();
+        let waves = take("update.wave=");
+        let promote = take("update.promote=").pop();
+        let pull = take("update.pull=").pop();
+        if canary.is_none() && waves.is_empty() && promote.is_none() && pull.is_none() {
+            return Ok(());
+        }
+        let update = self.update.get_or_insert_default();
+        if let (None, Some(text)) = (update.canary, canary) {
+            let invalid = |_| {
+                ApiError::invalid(
+                    "update.canary",
+                    "it is not a number",
+                    "specify a number of tasks",
+                )
+            };
+            update.canary = Some(text.parse().map_err(invalid)?);
+        }
+        update.waves.splice(..0, waves);
+        update.promote = update
+            .promote
+            .take()
+            .or_else(|| promote.map(Quantity::Text));
+        update.pull = update.pull.take().or(pull);
+        Ok(())
+    }
 }
 
 /// The order in which an update replaces a task.

@@ -11,7 +11,6 @@ use crate::NodeRef;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum UserRole {
     /// Reads the cluster's state and task output, but no variable values or files.
     #[default]
@@ -36,7 +35,6 @@ impl fmt::Display for UserRole {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Permission {
     /// Jobs without a container, as the node's task user.
     Processes,
@@ -86,7 +84,6 @@ impl Permission {
 
 /// A role with its scope. Only a deployer has projects, permissions and host names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct UserAccess {
     /// The role.
     pub role: UserRole,
@@ -113,7 +110,6 @@ impl From<UserRole> for UserAccess {
 /// The form of a credential.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum CredentialKind {
     /// A one-time line that has not been used yet.
     #[default]
@@ -127,7 +123,6 @@ pub enum CredentialKind {
 /// A request to add a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct AddUser {
     /// A unique name of up to 64 letters, digits and `-_.@`.
     pub name: String,
@@ -140,14 +135,12 @@ pub struct AddUser {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid_for_ms: Option<u64>,
     /// The caller, which the server sets.
-    #[doc(hidden)]
     #[serde(skip)]
     pub added_by: String,
 }
 
 /// A new user. The credential cannot be shown again.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct AddedUser {
     /// The user.
     pub user: UserView,
@@ -168,7 +161,6 @@ impl fmt::Debug for AddedUser {
 
 /// A user of the API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct UserView {
     /// The name.
     pub name: String,
@@ -199,7 +191,6 @@ pub struct UserView {
 /// A request to exchange a one-time line for a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RegisterKey {
     /// An Ed25519 public key, written like a node ID.
     pub key: String,
@@ -207,7 +198,6 @@ pub struct RegisterKey {
 
 /// An admin node that serves the API over TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ApiNode {
     /// The node ID, which is the public key of its certificate.
     pub id: String,
@@ -224,7 +214,6 @@ impl ApiNode {
 
 /// The caller's identity and role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct AccessView {
     /// The name under which the audit log records the caller.
     pub user: String,
@@ -236,7 +225,6 @@ pub struct AccessView {
 
 /// A change, or a refused attempt at one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct AuditRecord {
     /// Time by the node's clock, in milliseconds since 1970.
     pub at_ms: u64,
@@ -283,7 +271,6 @@ impl AuditRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
-#[non_exhaustive]
 pub struct AuditQuery {
     /// Only records since this time, in milliseconds since 1970. Default: all.
     pub since_ms: u64,

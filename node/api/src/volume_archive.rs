@@ -6,7 +6,6 @@ use utoipa::ToSchema;
 /// Processes and containers have separate volumes, even if the name is the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum VolumeKind {
     /// A directory in the node's data directory.
     #[default]
@@ -28,7 +27,6 @@ impl VolumeKind {
 /// A request to export a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ExportVolume {
     /// The node whose data is exported, by name or ID prefix. The default is the volume's home, or else this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -41,7 +39,6 @@ pub struct ExportVolume {
 /// A request to fill a volume from an archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ImportVolume {
     /// The hash of the archive, which must have been sent to this node as content.
     pub content: String,
@@ -58,7 +55,6 @@ pub struct ImportVolume {
 
 /// Progress of an export or import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ArchiveProgress {
     /// The current step, for display.
     pub step: String,
@@ -73,7 +69,6 @@ pub struct ArchiveProgress {
 
 /// An archive that was exported or imported.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct VolumeArchive {
     /// The volume's name.
     pub volume: String,

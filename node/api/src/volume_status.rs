@@ -9,7 +9,6 @@ use crate::volume::VolumeCopyView;
 /// All volumes of the cluster with their state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct VolumeList {
     /// The volumes, by name.
     pub items: Vec<VolumeStatus>,
@@ -22,7 +21,6 @@ pub struct VolumeList {
 /// A volume with the state of its copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 #[allow(clippy::struct_excessive_bools)] // They are independent facts.
 pub struct VolumeStatus {
     /// Its name.
@@ -64,7 +62,6 @@ pub struct VolumeStatus {
 /// Old data of a volume that a node keeps, usually because it was the home before a failover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct VolumeLeftover {
     /// The volume that it belonged to.
     pub volume: String,
@@ -80,7 +77,6 @@ pub struct VolumeLeftover {
 /// A request to promote a copy of a volume to be its data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct PromoteVolume {
     /// The new home, by name or ID prefix. By default the reachable node with the newest copy.
     pub node: Option<String>,
@@ -93,7 +89,6 @@ pub struct PromoteVolume {
 /// Declares the data that a node has to be the volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct AdoptVolume {
     /// The new home, by name or ID prefix.
     pub node: String,

@@ -18,7 +18,7 @@ pub struct Snapshot {
     /// When the snapshot was taken.
     #[serde(default)]
     pub taken_at_ms: u64,
-    /// The live nodes that did not respond or are too old. The jobs that they schedule are missing.
+    /// The live nodes that did not respond. The jobs that they schedule are missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<String>,
     /// The members.

@@ -139,7 +139,7 @@ fn print(event: DeployEvent) {
         // A closed pipe must not interrupt a deployment.
         DeployEventKind::Job => drop(output::line(&text)),
         DeployEventKind::Warning => output::note(&format!("warning: {text}")),
-        _ => output::note(&text),
+        DeployEventKind::Note | DeployEventKind::Done => output::note(&text),
     }
 }
 

@@ -34,9 +34,11 @@ pub struct AuditArgs {
 }
 
 pub(crate) async fn audit(args: AuditArgs) -> Result<ExitCode, CliError> {
-    let mut query = AuditQuery::default();
-    query.since_ms = args.since.unwrap_or_default();
-    (query.user, query.limit) = (args.user, args.limit);
+    let query = AuditQuery {
+        since_ms: args.since.unwrap_or_default(),
+        user: args.user,
+        limit: args.limit,
+    };
     let client = args.connect.client()?;
     let records = client.audit(&query).await?;
     if args.json {
@@ -64,7 +66,7 @@ pub(crate) async fn audit(args: AuditArgs) -> Result<ExitCode, CliError> {
     }
     for node in &records.silent {
         output::note(&format!(
-            "warning: the records of {} are missing; it is unreachable or runs an older version",
+            "warning: the records of {} are missing; it is unreachable",
             output::plain(node.label())
         ));
     }

@@ -152,16 +152,18 @@ fn read(path: &Path) -> Result<String, CliError> {
 
 impl Settings {
     fn request(&self, is_new: bool) -> Result<SetBackup, CliError> {
-        let mut request = SetBackup::default();
-        (request.schedule, request.keep, request.node) =
-            (self.schedule.clone(), self.keep.clone(), self.node.clone());
         let local = jiff::tz::TimeZone::system()
             .iana_name()
             .map(str::to_owned)
             .filter(|_| is_new || self.schedule.is_some());
-        request.time_zone = self.time_zone.clone().or(local);
-        request.variables = self.env_file.as_deref().map(read).transpose()?;
-        Ok(request)
+        Ok(SetBackup {
+            schedule: self.schedule.clone(),
+            keep: self.keep.clone(),
+            node: self.node.clone(),
+            time_zone: self.time_zone.clone().or(local),
+            variables: self.env_file.as_deref().map(read).transpose()?,
+            paused: None,
+        })
     }
 }
 
@@ -267,9 +269,11 @@ async fn set(request: &SetBackup, common: Common) -> Result<ExitCode, CliError> 
 }
 
 async fn init(repository: String, force: bool, settings: Settings) -> Result<ExitCode, CliError> {
-    let mut request = InitBackup::default();
-    (request.repository, request.force, request.settings) =
-        (repository, force, settings.request(true)?);
+    let request = InitBackup {
+        repository,
+        force,
+        settings: settings.request(true)?,
+    };
     let created = settings
         .common
         .connect
@@ -342,10 +346,13 @@ async fn list(common: Common) -> Result<ExitCode, CliError> {
 }
 
 pub(crate) async fn backup(args: BackupArgs) -> Result<ExitCode, CliError> {
-    let paused = |paused| {
-        let mut request = SetBackup::default();
-        request.paused = Some(paused);
-        request
+    let paused = |paused| SetBackup {
+        paused: Some(paused),
+        schedule: None,
+        time_zone: None,
+        keep: None,
+        node: None,
+        variables: None,
     };
     let (result, verb, json) = match args.command {
         BackupCommand::Init {
@@ -402,15 +409,17 @@ pub(crate) async fn backup(args: BackupArgs) -> Result<ExitCode, CliError> {
 }
 
 pub(crate) async fn restore(args: RestoreArgs) -> Result<ExitCode, CliError> {
-    let mut request = RestoreBackup::default();
-    (request.key, request.repository, request.backup) = (
-        read(&args.key)?,
-        args.repository,
-        args.at.unwrap_or_default(),
-    );
-    (request.project, request.volume, request.rename) = (args.project, args.volume, args.rename);
-    (request.map, request.force, request.dry_run) =
-        (args.map.into_iter().collect(), args.force, args.dry_run);
+    let request = RestoreBackup {
+        key: read(&args.key)?,
+        repository: args.repository,
+        backup: args.at.unwrap_or_default(),
+        project: args.project,
+        volume: args.volume,
+        rename: args.rename,
+        map: args.map.into_iter().collect(),
+        force: args.force,
+        dry_run: args.dry_run,
+    };
     let client = args.common.connect.client()?;
     let Some(mut result) = follow(
         client.restore_backup(&request),

@@ -72,9 +72,13 @@ pub(crate) async fn certificate(args: CertificateArgs) -> Result<ExitCode, CliEr
             detach,
             common,
         } => {
-            let (client, mut request) = (common.connect.client()?, AddCertificate::default());
-            (request.name, request.dns, request.secret, request.resolvers) =
-                (name, dns, secret, resolver);
+            let client = common.connect.client()?;
+            let request = AddCertificate {
+                name,
+                dns,
+                secret,
+                resolvers: resolver,
+            };
             let added = client.add_certificate(&request).await?;
             let view = if detach {
                 added
@@ -84,8 +88,7 @@ pub(crate) async fn certificate(args: CertificateArgs) -> Result<ExitCode, CliEr
             (view, "added", common.json)
         }
         CertificateCommand::Rm { name, common } => {
-            let mut request = RemoveCertificate::default();
-            request.name = name;
+            let request = RemoveCertificate { name };
             (
                 common
                     .connect

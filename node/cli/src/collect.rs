@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::Args;
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
-use starling_api::{Client, ClientError, JobDetail, TaskResults, TaskState, codes};
+use starling_api::{Client, JobDetail, TaskResults, TaskState};
 use starling_content::{ContentError, Destination, Existing, Merge, Part, TreeFile, read_tree};
 
 use crate::connect::Connect;
@@ -150,22 +150,7 @@ impl Download<'_> {
             [task] => Some(task.index),
             _ => None,
         };
-        match self.client.job_results(&job.summary.id, index).await {
-            Err(ClientError::Refused(error)) if error.code == codes::NOT_FOUND => {}
-            found => return Ok(found?),
-        }
-        // An older daemon downloads the files of each task on request.
-        let mut all: Vec<_> = job.tasks.iter().map(TaskResults::missing).collect();
-        for task in &mut all {
-            (task.hash, task.problem) = loop {
-                match self.client.results(&task.task).await {
-                    Ok(view) if view.here => break (view.hash, view.problem),
-                    Ok(_) => {}
-                    Err(error) => break (None, Some(error.to_string())),
-                }
-            };
-        }
-        Ok(all)
+        Ok(self.client.job_results(&job.summary.id, index).await?)
     }
 
     async fn list(&self, task: &TaskResults) -> Result<Vec<TreeFile>, CliError> {

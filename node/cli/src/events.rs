@@ -102,6 +102,7 @@ pub(crate) fn event_line(event: &Event, style: Style) -> String {
         | EventKind::TaskWaiting
         | EventKind::TaskReconciled
         | EventKind::Draining
+        | EventKind::AddressFailed
         | EventKind::RunMissed
         | EventKind::VolumeMoved
         | EventKind::VolumeCopyOverdue

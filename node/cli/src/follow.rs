@@ -59,12 +59,15 @@ pub(crate) async fn follow(args: FollowArgs) -> Result<ExitCode, CliError> {
     let (client, project) = (args.connect.client()?, args.project.unwrap_or_default());
     let mut view = match args.url {
         Some(url) => {
-            let mut request = FollowRequest::default();
-            (request.url, request.branch, request.path, request.every) =
-                (url, args.branch, args.path, args.every);
-            request.secret = args
-                .secret
-                .map(|it| it.trim_start_matches(&format!("{project}/")).to_owned());
+            let request = FollowRequest {
+                url,
+                branch: args.branch,
+                path: args.path,
+                every: args.every,
+                secret: args
+                    .secret
+                    .map(|it| it.trim_start_matches(&format!("{project}/")).to_owned()),
+            };
             client.follow_repository(&project, &request).await?
         }
         None if args.stop => client.unfollow(&project).await?,
@@ -186,7 +189,7 @@ async fn list(client: &Client, project: &str, json: bool) -> Result<ExitCode, Cl
 
 /// Warns that the next poll undoes a command, if the job's project follows a repository.
 pub(crate) async fn warn_of_poll(client: &Client, job: &str) {
-    // An older daemon follows nothing.
+    // The command itself reports a failure of the connection or of permissions.
     let follows = client
         .follows()
         .await

@@ -97,7 +97,7 @@ struct Measured<'a, T, M> {
     performance: Option<M>,
 }
 
-/// A job's measurements. They are optional, because an older daemon has none.
+/// A job's measurements. The job is shown without them if they are unavailable.
 async fn measurements(client: &Client, job: &JobSummary) -> Option<PerformanceView> {
     if job.running == 0 && job.target.is_none() {
         return None;
@@ -301,6 +301,11 @@ pub(crate) fn progress(view: &ProgressView) -> String {
 }
 
 fn request(page: &mut Page, spec: &JobRequest) {
+    let mut spec = spec.clone();
+    spec.separate_addresses();
+    // The cluster has validated the job.
+    let _ = spec.read_update_constraints();
+    let spec = &spec;
     let amount = |amount: &Option<starling_api::Quantity>| {
         let text = amount.as_ref().map(ToString::to_string).unwrap_or_default();
         // The API returns quantities in base units.
@@ -476,6 +481,7 @@ fn request(page: &mut Page, spec: &JobRequest) {
         .fact("near", &spec.near.join(", "))
         .fact("apart", &spec.apart.join(", "))
         .fact("unavailable", &unavailable.unwrap_or_default())
+        .fact("address", &spec.address.join(", "))
         .fact("constraints", &spec.constraints.join(", "))
         .fact("restart", &restart.unwrap_or_default())
         .fact("grace", &grace.unwrap_or_default())

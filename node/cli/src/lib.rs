@@ -7,7 +7,6 @@
 //!
 //! An internal package of the daemon, without a stable API.
 
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 
@@ -20,7 +19,6 @@ mod certificates;
 mod chaos;
 mod classes;
 mod collect;
-#[doc(hidden)]
 pub mod commit;
 pub mod compose_share;
 pub mod connect;

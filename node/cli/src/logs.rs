@@ -153,10 +153,11 @@ async fn print(
         )));
     }
     let tasks = index.map_or(0..summary.count, |index| index..index + 1);
-    let mut options = LogOptions::default();
-    options.previous = args.previous;
-    options.since_ms = args.since;
-    options.timestamps = args.timestamps;
+    let options = LogOptions {
+        previous: args.previous,
+        since_ms: args.since,
+        timestamps: args.timestamps,
+    };
     let is_from_start = args.tail.is_none() && args.since.is_none();
     let name = if summary.name.is_empty() {
         &summary.id
@@ -274,47 +275,23 @@ impl<'a> Reading<'a> {
         let mut reconnect = Reconnect::default();
         while !self.tasks.is_empty() {
             let query = self.query();
-            let (error, was_open) = match self
+            let error = match self
                 .client
                 .job_logs_with(self.job, &query, self.options)
                 .await
             {
-                Err(error) if self.lacks_options(&error) => {
-                    return Err(outdated_daemon("use --previous, --since or --timestamps").into());
-                }
-                Err(error) => (error, false),
+                Err(error) => error,
                 Ok(stream) => match self.print(stream, &mut reconnect).await? {
                     None => return Ok(()),
-                    Some(error) => (error, true),
+                    Some(error) => error,
                 },
             };
             if !self.follow || !reconnect.wait(&error) {
-                if !was_open && self.lacks_endpoint(&error).await {
-                    return Err(outdated_daemon("read output").into());
-                }
                 return Err(error.into());
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())
-    }
-
-    /// Whether `error`, from opening the stream, means that the daemon does not know the requested options.
-    fn lacks_options(&self, error: &ClientError) -> bool {
-        let is_refused = error
-            .api()
-            .is_some_and(|error| error.code == codes::BAD_REQUEST);
-        is_refused && self.options != LogOptions::default()
-    }
-
-    /// Whether `error`, from opening the stream, means that the daemon is version 0.1.0, which has no job logs
-    /// endpoint. If the job and the requested tasks exist, `not_found` can only refer to the endpoint.
-    async fn lacks_endpoint(&self, error: &ClientError) -> bool {
-        let not_found = error
-            .api()
-            .is_some_and(|error| error.code == codes::NOT_FOUND);
-        let has_tasks = |job: JobSummary| self.tasks.keys().all(|index| *index < job.count);
-        not_found && self.client.job_summary(self.job).await.is_ok_and(has_tasks)
     }
 
     fn query(&self) -> JobLogQuery {
@@ -437,17 +414,11 @@ impl<'a> Reading<'a> {
                 .since_ms
                 .map_or("", |_| "; it is shown regardless of --since");
             output::note(&format!(
-                "task {}.{}: some output has no time, because an older version stored or sent it, or its time has \
+                "task {}.{}: some output has no time, because an older version stored it, or its time has \
                  expired{effect}",
                 self.job, log.index
             ));
         }
         Ok(self.printer.take(entry)?)
     }
-}
-
-fn outdated_daemon(action: &str) -> ClientError {
-    let text = format!("cannot {action}: the daemon runs an older version");
-    let remedy = "restart it; SIGHUP stops only the daemon, and its tasks keep running";
-    ClientError::Refused(ApiError::new(codes::NOT_FOUND, text).with_remedy(remedy))
 }

@@ -263,8 +263,13 @@ pub(crate) async fn add(args: AddArgs) -> Result<ExitCode, CliError> {
         .iter()
         .try_for_each(|it| package_name(it).map(drop))?;
     let (client, json): (Client, _) = (args.connect.client()?, args.json);
-    let (version, mut token) = (client.health().await?.version, NewJoinToken::default());
-    (token.role, token.uses, token.valid_for) = (args.role, Some(1), Some(TOKEN_LIFETIME.into()));
+    let version = client.health().await?.version;
+    let token = NewJoinToken {
+        role: args.role,
+        uses: Some(1),
+        valid_for: Some(TOKEN_LIFETIME.into()),
+        labels: Vec::new(),
+    };
     let issued = client
         .change_trust(&TrustChange::IssueToken { token })
         .await?;

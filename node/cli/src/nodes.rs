@@ -67,8 +67,10 @@ fn label_change(text: &str) -> Result<(String, Option<String>), String> {
 }
 
 async fn label(args: LabelArgs) -> Result<ExitCode, CliError> {
-    let mut change = starling_api::fleet::LabelChange::default();
-    (change.labels, change.reset) = (args.labels.into_iter().collect(), args.reset);
+    let change = starling_api::fleet::LabelChange {
+        labels: args.labels.into_iter().collect(),
+        reset: args.reset,
+    };
     let node = args
         .connect
         .client()?
@@ -168,7 +170,7 @@ pub(crate) async fn nodes(args: NodesArgs) -> Result<ExitCode, CliError> {
     }
     let client = args.connect.client()?;
     let nodes = client.nodes().await?;
-    // A daemon of an earlier version lists neither its links nor the roles.
+    // The nodes are listed even if their links or roles are unavailable.
     let links = client
         .links()
         .await

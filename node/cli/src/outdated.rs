@@ -48,8 +48,9 @@ fn warn(check: &ImageCheck) {
 }
 
 pub(crate) async fn outdated(args: OutdatedArgs) -> Result<ExitCode, CliError> {
-    let mut query = ImageQuery::default();
-    query.project = args.project;
+    let query = ImageQuery {
+        project: args.project,
+    };
     let mut checks = args.connect.client()?.check_images(&query).await?;
     checks.items.sort_by_key(job_name);
     checks.items.iter().for_each(warn);
@@ -67,7 +68,7 @@ pub(crate) async fn outdated(args: OutdatedArgs) -> Result<ExitCode, CliError> {
             Freshness::Current => (Tone::Plain, "current"),
             Freshness::Outdated => (Tone::Busy, "outdated"),
             Freshness::RolledBack => (Tone::Bad, "rolled back"),
-            _ => (Tone::Bad, "unknown"),
+            Freshness::Unknown => (Tone::Bad, "unknown"),
         };
         let digest = check
             .latest

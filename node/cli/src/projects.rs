@@ -76,17 +76,20 @@ pub(crate) async fn projects(args: ProjectsArgs) -> Result<ExitCode, CliError> {
 
 pub(crate) async fn project(args: ProjectArgs) -> Result<ExitCode, CliError> {
     let ProjectCommand::Set(args) = args.command;
-    let mut change = SetProject::default();
-    (change.name, change.weight) = (args.name, args.weight);
-    (change.quota, change.clear_quota) = (args.quota.into_iter().collect(), args.no_quota);
-    change.isolated = args.isolated;
-    change.addresses = args.addresses.map(|ranges| {
-        if ranges == ["none"] {
-            Vec::new()
-        } else {
-            ranges
-        }
-    });
+    let change = SetProject {
+        name: args.name,
+        weight: args.weight,
+        quota: args.quota.into_iter().collect(),
+        clear_quota: args.no_quota,
+        isolated: args.isolated,
+        addresses: args.addresses.map(|ranges| {
+            if ranges == ["none"] {
+                Vec::new()
+            } else {
+                ranges
+            }
+        }),
+    };
     let client = args.connect.client()?;
     show(&client, &client.set_project(&change).await?, args.json)
 }
@@ -99,7 +102,7 @@ fn show(client: &Client, projects: &ProjectList, json: bool) -> Result<ExitCode,
     } else {
         output::line(&table(&projects.items, Style::of_stdout()))?;
     }
-    deployer(client).check_projects(projects);
+    deployer(client).silent(&projects.silent);
     crate::members::warn(&projects.warnings);
     Ok(ExitCode::SUCCESS)
 }

@@ -431,7 +431,7 @@ impl RunArgs {
         }
         match self.on {
             Some(On::Nodes(nodes)) => request.on = Some(nodes),
-            Some(On::Node(name)) => request.constraints.push(format!("name={name}")),
+            Some(On::Node(name)) => request.add_constraints([format!("name={name}")]),
             None => {}
         }
         for (resource, amount) in self.sharing.request {

@@ -146,9 +146,14 @@ async fn set(SetArgs { target, file }: SetArgs) -> Result<(), CliError> {
         let text = "the value is empty; pipe it to this command, or use --file";
         return Err(CliError::Usage(text.to_owned()));
     }
-    let mut request = SetSecret::default();
-    (request.project, request.name) = target.names();
-    request.base64 = BASE64.encode(&value);
+    let (project, name) = target.names();
+    let request = SetSecret {
+        project,
+        name,
+        base64: BASE64.encode(&value),
+        from_file: false,
+        dry_run: false,
+    };
     let stored = client.set_secret(&request).await?;
     if value.iter().position(|byte| *byte == b'\n') == Some(value.len() - 1)
         && !request.name.starts_with(TLS_PREFIX)

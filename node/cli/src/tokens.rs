@@ -101,11 +101,14 @@ pub async fn token(args: TokenArgs) -> Result<ExitCode, CliError> {
 
 async fn issue(args: TokenArgs) -> Result<(), CliError> {
     let client = args.connect.client()?;
-    let mut token = NewJoinToken::default();
-    (token.role, token.uses, token.labels) = (args.role, args.uses, args.labels);
     let millis = args.lifetime.0.map(|time| time.as_millis());
-    token.valid_for = millis.map(|millis| Quantity::from(format!("{millis}ms")));
-    // A daemon of an earlier version has only this route.
+    let token = NewJoinToken {
+        role: args.role,
+        uses: args.uses,
+        labels: args.labels,
+        valid_for: millis.map(|millis| Quantity::from(format!("{millis}ms"))),
+    };
+    // Without options, `--json` prints only the token.
     if token == NewJoinToken::default() {
         let token = client.token().await?;
         return Ok(match args.json {

@@ -102,13 +102,19 @@ pub(crate) async fn user(args: UserArgs) -> Result<ExitCode, CliError> {
 }
 
 async fn add(args: AddArgs) -> Result<(), CliError> {
-    let mut request = AddUser::default();
-    (request.name, request.token) = (args.name, args.token);
-    let access = &mut request.access;
-    (access.role, access.projects) = (args.role, args.project);
-    (access.allow, access.hosts) = (args.allow, args.host);
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    request.valid_for_ms = args.valid_for.map(millis);
+    let request = AddUser {
+        name: args.name,
+        token: args.token,
+        access: starling_api::UserAccess {
+            role: args.role,
+            projects: args.project,
+            allow: args.allow,
+            hosts: args.host,
+        },
+        valid_for_ms: args.valid_for.map(millis),
+        added_by: String::new(),
+    };
     let added = args.connect.client()?.add_user(&request).await?;
     for warning in &added.warnings {
         output::note(&format!("warning: {}", output::plain(warning)));
@@ -160,7 +166,7 @@ fn table(users: &[UserView], style: Style) -> String {
         let kind = match user.kind {
             CredentialKind::Invite => "unused line",
             CredentialKind::Key => "key",
-            _ => "token",
+            CredentialKind::Token => "token",
         };
         let expires = user
             .expires_at_ms

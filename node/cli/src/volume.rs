@@ -168,8 +168,7 @@ pub(crate) async fn volume(args: VolumeArgs) -> Result<ExitCode, CliError> {
             json,
             connect,
         } => {
-            let mut request = PromoteVolume::default();
-            (request.node, request.older, request.force) = (node, older, force);
+            let request = PromoteVolume { node, older, force };
             let promoted = connect.client()?.promote_volume(&name, &request).await?;
             recovered(promoted, "promoted", json).await?;
         }
@@ -180,8 +179,7 @@ pub(crate) async fn volume(args: VolumeArgs) -> Result<ExitCode, CliError> {
             json,
             connect,
         } => {
-            let mut request = AdoptVolume::default();
-            (request.node, request.force) = (node, force);
+            let request = AdoptVolume { node, force };
             let adopted = connect.client()?.adopt_volume(&name, &request).await?;
             recovered(adopted, "adopted", json).await?;
         }

@@ -255,14 +255,24 @@ mod tests {
     const NOW: u64 = 1_700_000_120_000;
 
     fn failing() -> VolumeStatus {
-        let (volume, mut status) = (samples::volume_detail(), VolumeStatus::default());
-        (status.name, status.node, status.node_state) =
-            (volume.name, volume.node, volume.node_state);
-        (status.older_copies, status.copies) = (volume.copies.clone(), volume.copies);
-        (status.wanted_copies, status.overdue, status.movable) = (2, true, true);
-        status.last_error = Some("the cache is full\u{1b}[2J".into());
-        let mut leftover = VolumeLeftover::default();
-        (leftover.name, leftover.node) = ("web-data.before-3".into(), samples::node_ref());
+        let volume = samples::volume_detail();
+        let mut status = VolumeStatus {
+            name: volume.name,
+            node: volume.node,
+            node_state: volume.node_state,
+            older_copies: volume.copies.clone(),
+            copies: volume.copies,
+            wanted_copies: 2,
+            overdue: true,
+            movable: true,
+            last_error: Some("the cache is full\u{1b}[2J".into()),
+            ..VolumeStatus::default()
+        };
+        let leftover = VolumeLeftover {
+            name: "web-data.before-3".into(),
+            node: samples::node_ref(),
+            ..VolumeLeftover::default()
+        };
         status.leftovers.push(leftover);
         status
     }
@@ -286,8 +296,10 @@ mod tests {
 
     #[test]
     fn the_list_shows_problems() {
-        let mut list = VolumeList::default();
-        list.items = vec![failing(), failing()];
+        let mut list = VolumeList {
+            items: vec![failing(), failing()],
+            ..VolumeList::default()
+        };
         list.items[1].node_state = Some(NodeState::Dead);
         let style = Style {
             colours: false,

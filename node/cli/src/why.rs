@@ -9,7 +9,7 @@ use clap::Args;
 use serde::Serialize;
 use starling_api::{
     AllocationsView, CandidateView, Client, ClientError, JobDetail, OfferView, PerformanceView,
-    PredictedView, ScorePart, SlowdownView, StallView, TaskState, VerdictView, WhyView, codes,
+    PredictedView, ScorePart, SlowdownView, StallView, TaskState, VerdictView, WhyView,
 };
 use starling_deploy::fits;
 
@@ -76,7 +76,7 @@ pub(crate) async fn why(args: WhyArgs) -> Result<ExitCode, CliError> {
         }
     };
     let why = client.why(&task).await?;
-    // An older daemon has no allocations.
+    // The explanation is useful without these details.
     let allocations = allocations(&client, &why).await.unwrap_or_default();
     let (job, _) = why.task.split_once('.').unwrap_or_default();
     let noise = client.job_performance(job).await.unwrap_or_default();
@@ -84,13 +84,7 @@ pub(crate) async fn why(args: WhyArgs) -> Result<ExitCode, CliError> {
 }
 
 async fn whole_job(client: &Client, job: &JobDetail, json: bool) -> Result<ExitCode, CliError> {
-    let view = match client.job_performance(&job.summary.id).await {
-        // An older daemon has no measurements.
-        Err(ClientError::Refused(error)) if error.code == codes::NOT_FOUND => {
-            PerformanceView::default()
-        }
-        view => view?,
-    };
+    let view = client.job_performance(&job.summary.id).await?;
     if json {
         output::json(&view)?;
     } else {

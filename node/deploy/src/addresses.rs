@@ -8,7 +8,6 @@ use starling_placement::subnet::can_hold;
 use starling_spec::route::IpRange;
 
 use crate::Deployer;
-use crate::declare::if_supported;
 
 impl Deployer<'_> {
     /// Removes the addresses for which the cluster would refuse a pod, with a warning.
@@ -25,12 +24,8 @@ impl Deployer<'_> {
             return Ok(());
         }
         let nodes = self.client.nodes().await?.items;
-        let used = if_supported(self.client.addresses().await)?
-            .map(|it| it.items)
-            .unwrap_or_default();
-        let projects = if_supported(self.client.projects().await)?
-            .unwrap_or_default()
-            .items;
+        let used = self.client.addresses().await?.items;
+        let projects = self.client.projects().await?.items;
         for job in desired.jobs.iter_mut().map(|one| &mut one.job) {
             let project = job.project.clone().unwrap_or_default();
             let ranges = projects
@@ -38,8 +33,8 @@ impl Deployer<'_> {
                 .filter(|it| it.name == project)
                 .flat_map(|it| &it.addresses);
             let ranges: Vec<IpRange> = ranges.flat_map(|it| it.parse()).collect();
-            for address in job
-                .take_addresses()
+            job.separate_addresses();
+            for address in std::mem::take(&mut job.address)
                 .iter()
                 .flat_map(|it| it.parse::<IpAddr>())
             {

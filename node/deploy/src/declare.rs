@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use starling_api::text::plain;
 use starling_api::{
     Applied, ClientError, Declaration, DeclaredProject, DeclaredService, DeclaredState, JobRequest,
-    PlanAction as Action, codes,
+    PlanAction as Action,
 };
 use starling_request::spec_from_request;
 use starling_spec::Condition;
@@ -43,14 +43,6 @@ pub(crate) fn is_declared(job: &JobRequest, projects: &Projects) -> bool {
         .as_ref()
         .is_some_and(|project| projects.contains_key(project))
         && is_declarable(job)
-}
-
-/// `None` if the daemon is older than the request.
-pub(crate) fn if_supported<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
-    match result {
-        Err(ClientError::Refused(error)) if error.code == codes::NOT_FOUND => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 /// Takes the position of a job out of the field of a declaration's error.
@@ -98,9 +90,11 @@ impl Rollout<'_> {
                         && is_declarable(step.before.as_deref().unwrap_or(&one.job))
                 });
             let running: BTreeSet<_> = jobs.map(|it| &it.1.name).collect();
-            while let Some(state) =
-                if_supported(self.deployer.client.declared(project).await)?.filter(|it| it.declares)
-            {
+            loop {
+                let state = self.deployer.client.declared(project).await?;
+                if !state.declares {
+                    break;
+                }
                 // Otherwise the node would create a running service a second time.
                 if state
                     .services
@@ -346,9 +340,12 @@ mod tests {
     #[test]
     fn a_redefined_service_stays_superseded() {
         let with = |definition: &str| {
-            let (mut project, mut service) =
-                (DeclaredProject::default(), DeclaredService::default());
-            (service.definition, service.state) = (definition.to_owned(), DeclaredState::Applied);
+            let mut project = DeclaredProject::default();
+            let service = DeclaredService {
+                definition: definition.to_owned(),
+                state: DeclaredState::Applied,
+                ..DeclaredService::default()
+            };
             project.services.push(service);
             project
         };

@@ -12,7 +12,7 @@ use starling_api::{
 use starling_spec::After;
 use tokio::time::{Instant, sleep};
 
-use crate::declare::{if_supported, is_declarable};
+use crate::declare::is_declarable;
 use crate::rollout::{POLL_INTERVAL, duration, stop_timeout};
 use crate::{DeployError, Deployer};
 
@@ -63,7 +63,7 @@ impl Deployer<'_> {
                             && jobs.iter().any(|it| depends_on(job, &it.summary))
                     };
                     if !is_declared && !jobs.iter().any(needs_service) {
-                        if_supported(self.client.stop_project(project).await)?;
+                        self.client.stop_project(project).await?;
                         is_declared = true;
                     }
                     let batch = take_unneeded(&mut jobs);
@@ -89,7 +89,6 @@ impl Deployer<'_> {
     /// Waits for the tasks whose job is lost. Their nodes stop them when they next ask an admin.
     async fn await_orphans(&self, project: &str) -> Result<(), DeployError> {
         let (begin, mut pause) = (Instant::now(), POLL_INTERVAL.first);
-        // An older daemon has no status.
         while let Ok(status) = self.client.status().await
             && (status.problems.iter()).any(|it| it.project.as_deref() == Some(project))
         {

@@ -63,7 +63,7 @@ async fn check(
                     }
                 }
             }
-            // The job has just expired, or the daemon is older than this command.
+            // The job has just expired.
             Err(ClientError::Refused(error)) if error.code == codes::NOT_FOUND => {}
             Err(error) => return Err(error),
         }

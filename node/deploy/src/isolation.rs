@@ -7,7 +7,6 @@ use starling_jobfile::desired_jobs::DesiredJobs;
 use starling_jobfile::kube::NETWORK;
 
 use crate::Deployer;
-use crate::declare::if_supported;
 
 impl Deployer<'_> {
     /// Moves the pods of each isolated project to the network `PROJECT_kubernetes`. Returns those projects.
@@ -15,9 +14,7 @@ impl Deployer<'_> {
         &self,
         desired: &mut DesiredJobs,
     ) -> Result<BTreeSet<String>, ClientError> {
-        let projects = if_supported(self.client.projects().await)?
-            .into_iter()
-            .flat_map(|it| it.items);
+        let projects = self.client.projects().await?.items.into_iter();
         let isolated: BTreeSet<String> = projects
             .filter(|it| it.isolated)
             .map(|it| it.name)

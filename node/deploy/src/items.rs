@@ -88,7 +88,7 @@ fn read_list(beside: &Path, path: &str) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Packs a list as lines if they can hold its items, because older nodes read only those.
+/// Packs a list as lines if they can hold its items, so that the same list keeps its hash.
 fn pack_terminated(beside: &Path, path: &str) -> io::Result<(Packed, u32)> {
     let text = String::from_utf8(read_list(beside, path)?)
         .map_err(|_| io::Error::other("an item is not valid UTF-8; rename the file"))?;

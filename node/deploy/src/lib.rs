@@ -7,7 +7,6 @@
 //!
 //! An internal package of the daemon, without a stable API.
 
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 
@@ -22,7 +21,6 @@ pub mod items;
 mod merge;
 mod namesakes;
 mod networks;
-mod options;
 mod permissions;
 pub mod plan;
 mod ports;
@@ -113,7 +111,7 @@ impl Deployer<'_> {
     }
 
     /// Reports the nodes that did not respond to a query.
-    fn silent(&self, nodes: &[NodeRef]) {
+    pub fn silent(&self, nodes: &[NodeRef]) {
         if !nodes.is_empty() {
             let names: Vec<_> = nodes.iter().map(NodeRef::label).collect();
             self.note(&format!(

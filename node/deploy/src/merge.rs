@@ -6,7 +6,6 @@ use starling_api::{ClientError, JobDetail, JobState, JobSummary};
 use starling_jobfile::desired_jobs::DesiredJobs;
 use starling_jobfile::kube::names_of;
 
-use crate::declare::if_supported;
 use crate::plan::is_scaled_to_zero;
 use crate::{DeployError, Deployer};
 
@@ -34,9 +33,12 @@ impl Deployer<'_> {
             .iter()
             .filter(|it| !it.name.is_empty())
         {
-            all.extend(if_supported(
-                self.client.job_without_tasks(&summary.id).await,
-            )?);
+            match self.client.job_without_tasks(&summary.id).await {
+                // The job has just expired.
+                Err(ClientError::Refused(error))
+                    if error.code == starling_api::codes::NOT_FOUND => {}
+                job => all.push(job?),
+            }
         }
         Ok(all)
     }
@@ -96,8 +98,7 @@ impl Deployer<'_> {
         }
         if desired.jobs.is_empty() && desired.off.is_empty() && desired.quotas.is_empty() {
             for project in merged.sources.keys() {
-                if if_supported(self.client.declared(project).await)?.is_none_or(|it| !it.declares)
-                {
+                if !self.client.declared(project).await?.declares {
                     let text = "the manifests contain no workload, and this node cannot store them; add the files with the workloads";
                     return Err(DeployError::Usage(text.to_owned()));
                 }

@@ -2,7 +2,7 @@
 
 use starling_api::{ApiError, CheckRequest, ClientError, UserAccess, UserRole, codes};
 
-use crate::declare::{if_supported, take_position};
+use crate::declare::take_position;
 use crate::quotas::QuotaChange;
 use crate::rollout::named;
 use crate::source::Source;
@@ -11,16 +11,19 @@ use crate::{DeployError, Deployer};
 impl Deployer<'_> {
     /// The caller's projects and permissions, if it is a deployer.
     pub(crate) async fn restrictions(&self) -> Result<Option<UserAccess>, ClientError> {
-        let access = if_supported(self.client.access().await)?.map(|it| it.access);
+        let access = Some(self.client.access().await?.access);
         Ok(access.filter(|it| it.role == UserRole::Deployer))
     }
 
-    /// Fails if a deployer may not apply some part of the file. An older daemon checks each job when it is submitted.
+    /// Fails if a deployer may not apply some part of the file.
     pub(crate) async fn check_permissions(&self, source: &Source) -> Result<(), DeployError> {
-        let (wanted, mut request) = (&source.wanted, CheckRequest::default());
-        request.jobs = wanted.jobs.iter().map(|one| one.job.clone()).collect();
-        request.projects = source.projects.iter().cloned().collect();
-        if let Err(mut error) = if_supported(self.client.check(&request).await) {
+        let wanted = &source.wanted;
+        let request = CheckRequest {
+            jobs: wanted.jobs.iter().map(|one| one.job.clone()).collect(),
+            projects: source.projects.iter().cloned().collect(),
+            rollout: None,
+        };
+        if let Err(mut error) = self.client.check(&request).await {
             let refused = take_position(&mut error).and_then(|at| Some((at, wanted.jobs.get(at)?)));
             let Some((at, one)) = refused else {
                 return Err(error.into());

@@ -9,12 +9,11 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use starling_api::text::plain;
 use starling_api::{
-    ApiError, ClientError, Difference, EstimateView, JobCondition, JobDetail, JobRequest, JobState,
-    JobSummary, NodeState, NodeView, PlanAction as Action, PlanView, RunsOn, StepView, TargetState,
-    UpdateState, codes,
+    ApiError, ClientError, DeclaredService, Difference, EstimateView, JobCondition, JobDetail,
+    JobRequest, JobState, JobSummary, PlanAction as Action, PlanView, RunsOn, StepView,
+    TargetState, UpdateState, codes,
 };
 use starling_jobfile::desired_jobs::DesiredJob;
-use starling_placement::Capability;
 use starling_request::spec_from_request;
 use starling_spec::version::Transition;
 
@@ -36,6 +35,8 @@ pub enum UpdateStrategy {
     Restored,
     /// The target, the ranges or `sleep_after` change; the tasks keep running.
     Retargeted,
+    /// Only the declared update settings change; the tasks keep running.
+    Redeclared,
     /// A rolling update replaces the tasks.
     Updated,
     /// The job is stopped, and resubmitted once it has finished.
@@ -69,7 +70,7 @@ impl UpdateStrategy {
         match self {
             Self::Scaled => "existing tasks keep running",
             Self::Restored => "missing replicas are restarted",
-            Self::Retargeted => "no restart",
+            Self::Retargeted | Self::Redeclared => "no restart",
             Self::Updated => "rolling update",
             Self::Replaced => "stop and resubmit",
         }
@@ -183,7 +184,11 @@ impl Plan {
             plan.plan_pipelines(client, &jobs, &existing).await?;
 
             if jobs.iter().any(|one| one.job.on == Some(RunsOn::EachNode)) {
-                plan.replace_per_node_jobs(&jobs, &existing, &client.nodes().await?.items);
+                plan.replace_per_node_jobs(&jobs, &existing);
+            }
+            for project in source.projects.iter().filter(|name| !name.is_empty()) {
+                let declared = client.declared(project).await?.services;
+                plan.compare_update_settings(&jobs, project, &declared);
             }
             plan.quotas = QuotaChange::plan(client, &wanted.quotas).await?;
             plan.changes |= !plan.quotas.is_empty();
@@ -191,20 +196,42 @@ impl Plan {
         })
     }
 
-    /// Replaces the jobs `NAME@NODE`, which older versions created for a service on each node, by the service `NAME`. A
-    /// node that is too old to run that service keeps its job.
-    fn replace_per_node_jobs(
+    /// Adds the changes of `update` in a project. They reach the declaration of a service, but not its running job.
+    fn compare_update_settings(
         &mut self,
         wanted: &[DesiredJob],
-        existing: &[JobDetail],
-        nodes: &[NodeView],
+        project: &str,
+        declared: &[DeclaredService],
     ) {
+        let settings = declared
+            .iter()
+            .filter_map(|service| Some((service.name.as_str(), service.update.as_ref()?)));
+        let settings: BTreeMap<_, _> = settings.collect();
+        for (one, step) in wanted.iter().zip(&mut self.steps) {
+            let is_compared =
+                one.job.project.as_deref() == Some(project) && step.action != Action::New;
+            let Some(old) = settings.get(one.name()).filter(|_| is_compared) else {
+                continue;
+            };
+            let differences = values::update_differences(old, &one.job);
+            if !differences.is_empty() {
+                step.action = Action::Changed;
+                step.how.get_or_insert(UpdateStrategy::Redeclared);
+                step.fields.push("update".to_owned());
+                step.differences.extend(differences);
+                self.changes = true;
+            }
+        }
+    }
+
+    /// Replaces the jobs `NAME@NODE`, which older versions created for a service on each node, by the service `NAME`.
+    fn replace_per_node_jobs(&mut self, wanted: &[DesiredJob], existing: &[JobDetail]) {
         let (services, others) = self.steps.split_at_mut(wanted.len());
         for step in others {
             let job = existing
                 .iter()
                 .find(|job| Some(&job.summary.id) == step.job.as_ref());
-            let (Some(job), Some((name, host))) = (job, step.name.rsplit_once('@')) else {
+            let (Some(job), Some((name, _))) = (job, step.name.rsplit_once('@')) else {
                 continue;
             };
             let is_successor = |one: &DesiredJob| {
@@ -212,16 +239,7 @@ impl Plan {
                     && one.name() == name
                     && one.job.project == job.spec.project
             };
-            let is_outdated = |node: &NodeView| {
-                node.name == host
-                    && node.state != NodeState::Left
-                    && !Capability::SHARING.constraint().met_by(&node.labels)
-            };
-            let Some(index) = wanted
-                .iter()
-                .position(is_successor)
-                .filter(|_| !nodes.iter().any(is_outdated))
-            else {
+            let Some(index) = wanted.iter().position(is_successor) else {
                 continue;
             };
             (step.action, step.successor) = (Action::Removed, Some(index));
@@ -318,20 +336,21 @@ impl Plan {
 
     /// Converts the plan to the API's response.
     pub fn view(&self, source: &Source, warnings: Vec<String>) -> PlanView {
-        let steps = self.steps.iter().map(|step| {
-            let mut view = StepView::default();
-            (view.name, view.action) = (step.name.clone(), step.action);
-            (view.job, view.changes) = (step.job.clone(), step.fields.clone());
-            view.description = step.description();
-            view.differences.clone_from(&step.differences);
-            view
+        let steps = self.steps.iter().map(|step| StepView {
+            name: step.name.clone(),
+            action: step.action,
+            job: step.job.clone(),
+            changes: step.fields.clone(),
+            description: step.description(),
+            differences: step.differences.clone(),
         });
-        let mut view = PlanView::default();
-        view.project = source.projects.first().cloned().unwrap_or_default();
-        (view.changes, view.warnings) = (self.changes, warnings);
-        view.steps = steps.collect();
-        view.quotas = self.quotas.iter().map(QuotaChange::description).collect();
-        view
+        PlanView {
+            project: source.projects.first().cloned().unwrap_or_default(),
+            changes: self.changes,
+            warnings,
+            steps: steps.collect(),
+            quotas: self.quotas.iter().map(QuotaChange::description).collect(),
+        }
     }
 }
 

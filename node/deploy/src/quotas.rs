@@ -4,24 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use starling_api::text::{bytes, plain};
-use starling_api::{Client, ClientError, NodeRef, ProjectList, SetProject};
+use starling_api::{Client, ClientError, SetProject};
 use starling_jobfile::desired_jobs::Quota;
 
 use crate::{DeployError, Deployer};
-
-impl Deployer<'_> {
-    /// Warns about the nodes that did not respond, and those that ignore quotas.
-    pub fn check_projects(&self, projects: &ProjectList) {
-        self.silent(&projects.silent);
-        if !projects.outdated.is_empty() {
-            let nodes: Vec<_> = projects.outdated.iter().map(NodeRef::label).collect();
-            self.warn(&format!(
-                "weights and quotas do not apply to the jobs owned by nodes with an older version; upgrade {}",
-                nodes.join(", ")
-            ));
-        }
-    }
-}
 
 /// Formats amounts like the value of `--quota`.
 #[allow(clippy::cast_precision_loss)]
@@ -79,10 +65,15 @@ impl QuotaChange {
     }
 
     pub(crate) async fn apply(&self, deployer: Deployer<'_>) -> Result<(), DeployError> {
-        let mut change = SetProject::default();
-        (change.name, change.quota, change.clear_quota) =
-            (self.project.clone(), self.quota.clone(), true);
-        deployer.check_projects(&deployer.client.set_project(&change).await?);
+        let change = SetProject {
+            name: self.project.clone(),
+            quota: self.quota.clone(),
+            clear_quota: true,
+            weight: None,
+            addresses: None,
+            isolated: false,
+        };
+        deployer.silent(&deployer.client.set_project(&change).await?.silent);
         deployer.note(&self.description());
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Executes a plan. The services and schedules of a project are declared together. Other jobs, and all jobs in a cluster
-//! with older members, are changed one by one in file order.
+//! Executes a plan. The services and schedules of a project are declared together. Other jobs are changed one by one in file
+//! order.
 
 mod check;
 mod dependencies;
@@ -262,6 +262,8 @@ impl Rollout<'_> {
         };
         let refused = match how {
             UpdateStrategy::Replaced => return Ok(None),
+            // Only a declaration stores these settings.
+            UpdateStrategy::Redeclared => return self.keep(step).await.map(Some),
             UpdateStrategy::Retargeted => {
                 match self.deployer.client.retarget_job(job, &wanted.job).await {
                     Ok(_) => return Ok(Some(done(job, None))),
@@ -291,10 +293,8 @@ impl Rollout<'_> {
             },
         };
         match refused {
-            // The job has finished in the meantime, or its acting owner is too old to support updates.
-            ClientError::Refused(ApiError { code, .. })
-                if code == codes::ALREADY_FINISHED || code == codes::BAD_REQUEST =>
-            {
+            // The job has finished in the meantime.
+            ClientError::Refused(ApiError { code, .. }) if code == codes::ALREADY_FINISHED => {
                 Ok(None)
             }
             refused => Err(refused.into()),

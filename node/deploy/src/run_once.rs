@@ -83,6 +83,11 @@ pub fn fits(job: &JobRequest, node: &NodeView) -> bool {
     let asked = job.constraints.iter();
     let mut asked = asked.filter_map(|constraint| constraint.parse::<Constraint>().ok());
     asked.all(|asked| asked.met_by(&node.labels))
+        && job
+            .address
+            .iter()
+            .flat_map(|text| text.parse())
+            .all(|address| starling_placement::subnet::can_hold(&node.labels, address))
         && (job.image.is_none() || node.containers.is_some())
 }
 

@@ -1,7 +1,7 @@
 //! Stores the values that a Compose file or a manifest marks as secret, and makes its jobs refer to them.
 //!
 //! The readers put such values into `env` and `files`, as all earlier versions submitted them. [`withhold`] takes them
-//! out before any file is uploaded. They go back only if the cluster cannot use secrets, or if a job already runs in
+//! out before any file is uploaded. They go back only if they cannot be secrets, or if a job already runs in
 //! that form and would otherwise restart.
 
 use std::collections::BTreeMap;
@@ -11,13 +11,12 @@ use std::path::Path;
 use data_encoding::BASE64;
 use starling_api::{
     ApiError, ClientError, FileEntry, FileRequest, JobDetail, JobRequest, JobState, JobSummary,
-    NodeState, PlanAction, RemoveSecret, SetSecret, TrustMode, codes,
+    PlanAction, RemoveSecret, SetSecret, codes,
 };
 use starling_jobfile::desired_jobs::{
     DesiredJob, DesiredJobs, InlineSecret, Merged, Name, SecretPlace,
 };
 use starling_jobfile::kube::{hidden_secret, needs_value};
-use starling_placement::Capability;
 use starling_spec::SecretRef;
 use starling_spec::secrets::{MAX_NAME, MAX_SECRETS, MAX_VALUE, TLS_PREFIX};
 
@@ -199,8 +198,6 @@ struct Settlement<'a> {
     deployer: Deployer<'a>,
     /// Whether values are stored, or only compared with the stored ones.
     stores: bool,
-    /// A message about a member that cannot use secrets, if there is one.
-    outdated: Option<String>,
     jobs: Vec<JobSummary>,
     merged: &'a Merged,
     /// The version of each name in the file. `None` if it has none, or several.
@@ -215,10 +212,13 @@ impl Settlement<'_> {
         name: &str,
         value: &[u8],
     ) -> Result<Option<String>, ClientError> {
-        let mut request = SetSecret::default();
-        (request.project, request.name) = (project.to_owned(), name.to_owned());
-        (request.base64, request.from_file) = (BASE64.encode(value), true);
-        request.dry_run = !self.stores;
+        let request = SetSecret {
+            project: project.to_owned(),
+            name: name.to_owned(),
+            base64: BASE64.encode(value),
+            from_file: true,
+            dry_run: !self.stores,
+        };
         Ok(self.deployer.client.set_secret(&request).await?.version)
     }
 
@@ -244,13 +244,8 @@ impl Settlement<'_> {
         // Only the Compose reader gives paths, and it has resolved them.
         let contents = files::prepare(&mut clear.job, Some(Path::new(""))).await?;
         let existing = self.existing(one).await?;
-        let is_sealed = existing.as_ref().is_some_and(|job| has_secrets(&job.spec));
-        let values = match &self.outdated {
-            Some(outdated) if !is_sealed => Err(outdated.clone()),
-            _ => values(one, &original),
-        };
         let hidden = hidden_in(&original);
-        let reason = match values {
+        let reason = match values(one, &original) {
             Err(reason) => reason,
             Ok(_) if hidden.is_none() && existing.is_some_and(|job| keeps_tasks(&clear, &job)) => {
                 "it already runs that way; its next update, or `down` and `apply`, seals them"
@@ -297,12 +292,7 @@ impl Settlement<'_> {
 
     /// Stores the values that no job uses yet. If that fails, a later command asks for their manifest.
     async fn unused_values(&mut self, certificates: &BTreeMap<Name, Vec<u8>>) {
-        for (key, value) in self
-            .merged
-            .secret_values
-            .iter()
-            .filter(|_| self.stores && self.outdated.is_none())
-        {
+        for (key, value) in self.merged.secret_values.iter().filter(|_| self.stores) {
             let tls = key
                 .1
                 .strip_suffix(".tls.key")
@@ -318,19 +308,15 @@ impl Settlement<'_> {
 
     async fn certificate(&self, project: &str, name: &str, pem: &[u8]) -> Result<(), ClientError> {
         let own_name = format!("{TLS_PREFIX}{}", secret_name(name));
-        let reason = match &self.outdated {
-            Some(outdated) => outdated.clone(),
-            None => match self.version(project, &own_name, pem).await {
-                Ok(Some(_)) => return Ok(()),
-                Ok(None) => {
-                    let text =
-                        format!("`apply` installs a new certificate from the Secret `{name}`");
-                    self.deployer.note(&text);
-                    return Ok(());
-                }
-                Err(ClientError::Refused(error)) if error.code == codes::INVALID => error.message,
-                Err(error) => return Err(error),
-            },
+        let reason = match self.version(project, &own_name, pem).await {
+            Ok(Some(_)) => return Ok(()),
+            Ok(None) => {
+                let text = format!("`apply` installs a new certificate from the Secret `{name}`");
+                self.deployer.note(&text);
+                return Ok(());
+            }
+            Err(ClientError::Refused(error)) if error.code == codes::INVALID => error.message,
+            Err(error) => return Err(error),
         };
         let text = format!("the certificate of the Secret `{name}` is not installed: {reason}");
         self.deployer.warn(&text);
@@ -387,34 +373,11 @@ impl Deployer<'_> {
             record_versions(&mut wanted.merged, BTreeMap::new());
             return Ok(());
         }
-        let (nodes, capable) = (
-            self.client.nodes().await?.items,
-            Capability::SECRETS.constraint(),
-        );
-        // A node whose record has not arrived yet has no labels.
-        let outdated = nodes.iter().find(|node| {
-            node.state != NodeState::Left
-                && !node.labels.is_empty()
-                && !capable.met_by(&node.labels)
-        });
-        // A locked cluster has no older members, and a worker must not make values travel in clear by posing as one.
-        let is_locked = async || {
-            self.client
-                .trust()
-                .await
-                .is_ok_and(|it| it.mode == TrustMode::Locked)
-        };
-        let outdated = match outdated {
-            Some(_) if is_locked().await => None,
-            outdated => outdated,
-        };
         let mut settlement = Settlement {
             merged: &wanted.merged,
             versions: BTreeMap::new(),
             deployer: self,
             stores,
-            outdated: outdated
-                .map(|it| format!("the node {} runs a version without secrets", it.name)),
             jobs: self.client.jobs().await?.items,
         };
         for one in &mut wanted.jobs {
@@ -482,18 +445,17 @@ impl Deployer<'_> {
     /// Removes the versions that `apply` stored for a project.
     pub(crate) async fn remove_secrets(&self, project: &str) -> Result<(), DeployError> {
         let is_absent = |error: &ClientError| matches!(error, ClientError::Refused(error) if error.code == codes::NOT_FOUND);
-        let mut stored = match self.client.secrets().await {
-            // The daemon is older than this command.
-            Err(error) if is_absent(&error) => return Ok(()),
-            stored => stored?.items,
-        };
+        let mut stored = self.client.secrets().await?.items;
         stored.retain(|it| it.project == project && it.from_file);
         stored.dedup_by(|one, other| one.name == other.name);
         for secret in stored {
-            let mut request = RemoveSecret::default();
-            (request.project, request.name) = (secret.project, secret.name);
-            // An owner may not have learned yet that its job was stopped.
-            (request.force, request.from_file) = (true, true);
+            let request = RemoveSecret {
+                project: secret.project,
+                name: secret.name,
+                // An owner may not have learned yet that its job was stopped.
+                force: true,
+                from_file: true,
+            };
             match self.client.remove_secret(&request).await {
                 Err(error) if !is_absent(&error) => return Err(error.into()),
                 _ => self.note(&format!("removed secret {project}/{}", request.name)),

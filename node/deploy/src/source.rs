@@ -173,10 +173,13 @@ impl Source {
             .iter()
             .map(|(it, _)| Some((it, it.text.clone())));
         let files = yaml.chain(toml).map(|it| {
-            let ((input, text), mut file) = (it?, SourceFile::default());
+            let (input, text) = it?;
             let name = Path::new(&input.name).file_name().unwrap_or_default();
-            (file.name, file.text) = (name.to_string_lossy().into_owned(), text);
-            Some(file)
+            Some(SourceFile {
+                name: name.to_string_lossy().into_owned(),
+                text,
+                context: None,
+            })
         });
         self.files = files.collect::<Option<_>>().unwrap_or_default();
     }
@@ -312,7 +315,6 @@ impl Source {
         if self.job_files.is_empty() {
             let nodes = deployer.client.nodes().await?.items;
             deployer.warn_of_shared_middlewares(&self.wanted).await?;
-            deployer.fit_options(&mut self.wanted, &nodes)?;
             deployer.avoid_ingress_ports(&mut self.wanted, &nodes, self.has_manifests);
             deployer
                 .warn_of_distant_traefik(&self.wanted, &nodes)
@@ -379,7 +381,7 @@ fn parse_job_file(
     for (at, mut job) in file.jobs.into_iter().enumerate() {
         let place = |field| places.of(at, field);
         let constraint = asked.on.map(|on| format!("name={on}"));
-        job.constraints.extend(constraint);
+        job.add_constraints(constraint);
         fill_in_time_zone(&mut job);
         let specified = project.clone().or_else(|| job.project.take());
         let has_name = job.name.as_ref().is_some_and(|name| !name.is_empty());

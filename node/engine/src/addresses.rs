@@ -126,7 +126,16 @@ pub enum Operation {
 pub enum AddressAction {
     Run(IpAddr, Link, Operation),
     /// A message for the event log.
-    Report(String),
+    Report(AddressChange, String),
+}
+
+/// The kind of an [`AddressAction::Report`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AddressChange {
+    Taken,
+    Released,
+    /// This node cannot take or hold the address.
+    Failed,
 }
 
 /// The ingress or the service that an address belongs to. All versions of a service are one user.

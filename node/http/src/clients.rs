@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use starling_api::authority::client_address;
 use tokio_util::sync::CancellationToken;
 
@@ -54,7 +55,7 @@ pub(crate) struct Slot {
 impl Clients {
     /// Returns `None` if connections with credentials fill the limit.
     pub(crate) fn admit(&self, from: IpAddr) -> Option<Slot> {
-        let (address, mut table) = (client_address(from), self.table());
+        let (address, mut table) = (client_address(from), self.0.lock());
         let total: usize = table.addresses.values().map(Connections::len).sum();
         match table.addresses.get_mut(&address) {
             Some(own) if own.anonymous.len() >= MAX_ANONYMOUS || own.len() >= MAX_PER_ADDRESS => {
@@ -81,16 +82,12 @@ impl Clients {
             evicted,
         })
     }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Slot {
     /// Notes that the connection has presented a credential, and so keeps its place.
     pub(crate) fn keep(&self) {
-        if let Some(own) = self.clients.table().addresses.get_mut(&self.address)
+        if let Some(own) = self.clients.0.lock().addresses.get_mut(&self.address)
             && own.anonymous.remove(&self.id).is_some()
         {
             own.authenticated += 1;
@@ -100,7 +97,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut table = self.clients.table();
+        let mut table = self.clients.0.lock();
         let Some(own) = table.addresses.get_mut(&self.address) else {
             return;
         };
@@ -141,7 +138,7 @@ mod tests {
         assert_eq!(evicted(&flood), 2_000 - MAX_ANONYMOUS);
         assert!(evicted(&others) == 0 && !user.evicted.is_cancelled());
         drop((others, user, flood));
-        assert!(clients.table().addresses.is_empty());
+        assert!(clients.0.lock().addresses.is_empty());
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::Request;
@@ -11,6 +11,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
 use starling_api::authority::{Authority, Proof};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -80,10 +81,7 @@ impl Peer {
     /// Notes that the client is authenticated, and makes the connection end when this credential or session does.
     pub(crate) fn depend_on(&self, proof: Option<Proof>, session: Option<Arc<Session>>) {
         self.slot.iter().for_each(Slot::keep);
-        *self
-            .credential
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = (proof, session);
+        *self.credential.lock() = (proof, session);
     }
 
     /// Returns when the credential of the current request has been revoked or has expired.
@@ -93,11 +91,7 @@ impl Peer {
         }
         loop {
             tokio::time::sleep(REVOCATION_INTERVAL).await;
-            let (proof, session) = self
-                .credential
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone();
+            let (proof, session) = self.credential.lock().clone();
             let is_revoked =
                 |(authority, proof): (&dyn Authority, _)| authority.authenticate(&proof).is_none();
             if authority.zip(proof).is_some_and(is_revoked)

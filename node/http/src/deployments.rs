@@ -1,8 +1,9 @@
 //! Limits the plans, applies and downs that the daemon runs for its clients.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use starling_api::{ApiError, Client, CredentialKind, UserRole, UserView, codes};
 use tokio_util::sync::CancellationToken;
 
@@ -36,7 +37,7 @@ pub(crate) struct Operation {
 
 impl Drop for Operation {
     fn drop(&mut self) {
-        self.deployments.running().remove(&self.ticket);
+        self.deployments.running.lock().remove(&self.ticket);
     }
 }
 
@@ -58,7 +59,7 @@ impl Deployments {
     pub(crate) fn admit(self: &Arc<Self>, caller: &Caller) -> Result<Operation, ApiError> {
         let ticket =
             crate::token::random().map_err(|error| ApiError::internal(error.to_string()))?;
-        let mut running = self.running();
+        let mut running = self.running.lock();
         if running.len() >= MAX_OPERATIONS {
             let text = format!("this node is already running {MAX_OPERATIONS} deployments");
             return Err(ApiError::new(codes::BUSY, text).with_remedy("retry when one has finished"));
@@ -107,11 +108,7 @@ impl Deployments {
 
     /// The user of the running operation with this ticket.
     pub(crate) fn identity(&self, ticket: &[u8]) -> Option<Identity> {
-        self.running().get(ticket).cloned()
-    }
-
-    fn running(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, Identity>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock().get(ticket).cloned()
     }
 
     /// Locks projects, unless another operation is changing one of them.
@@ -119,7 +116,7 @@ impl Deployments {
         self: &Arc<Self>,
         projects: &BTreeSet<String>,
     ) -> Result<ProjectLock, ApiError> {
-        let mut changing = self.changing();
+        let mut changing = self.changing.lock();
         if let Some(project) = projects.iter().find(|name| changing.contains_key(*name)) {
             let text = match project.as_str() {
                 "" => "another request is changing a job without a project".to_owned(),
@@ -142,17 +139,14 @@ impl Deployments {
     pub(crate) fn take_over(self: &Arc<Self>, project: &str) -> ProjectLock {
         let token = Arc::default();
         let earlier = self
-            .changing()
+            .changing
+            .lock()
             .insert(project.to_owned(), Arc::clone(&token));
         if let Some(earlier) = earlier {
             earlier.cancel();
         }
         let deployments = Arc::clone(self);
         ProjectLock { deployments, token }
-    }
-
-    fn changing(&self) -> MutexGuard<'_, BTreeMap<String, Arc<CancellationToken>>> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -171,7 +165,7 @@ impl ProjectLock {
 
 impl Drop for ProjectLock {
     fn drop(&mut self) {
-        let mut changing = self.deployments.changing();
+        let mut changing = self.deployments.changing.lock();
         changing.retain(|_, token| !Arc::ptr_eq(token, &self.token));
     }
 }

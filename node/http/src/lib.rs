@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   api.sock ──┐                  ┌ guard: origin, user, role  ┐
-//!              ├─ listen: accept ─┤                            ├─ routes ─ erased ─ Backend
+//!              ├─ listen: accept ─┤                            ├─ routes ─ Backend
 //!   TCP addr ──┘                  └ limits: time, size         ┘
 //! ```
 //!
@@ -14,12 +14,10 @@ pub mod backend;
 mod clients;
 mod connection;
 mod deployments;
-mod erased;
 mod error;
 mod extract;
 mod guard;
 mod listen;
-#[doc(hidden)]
 pub mod manual;
 mod memory;
 mod page;
@@ -39,8 +37,5 @@ pub use backend::{
 };
 pub use error::HttpError;
 pub use listen::{HttpConfig, Listeners};
-#[doc(hidden)]
 pub use reader::{limit_process, trial_main};
 pub use router::openapi;
-pub use starling_request as submit;
-pub use submit::{request_from_spec, spec_from_request};

@@ -22,7 +22,6 @@ use crate::backend::Backend;
 use crate::clients::{Clients, Slot};
 use crate::connection::Server;
 use crate::deployments::Deployments;
-use crate::erased::ErasedBackend;
 use crate::error::HttpError;
 use crate::guard::Secret;
 use crate::memory::Memory;
@@ -114,7 +113,6 @@ impl Listeners {
 
     /// Also serves TLS on the configured TCP address, with the node's Ed25519 key. `names` are the host names and
     /// addresses under which clients reach the node.
-    #[doc(hidden)]
     pub fn enable_tls(&mut self, seed: &[u8; 32], mut names: Vec<String>) -> Result<(), HttpError> {
         let Some(addr) = self.tcp_addr() else {
             return Ok(());
@@ -135,7 +133,6 @@ impl Listeners {
     }
 
     /// Has a child process with limits read each pasted file first. `program` is `starling`.
-    #[doc(hidden)]
     pub fn try_files_with(&mut self, program: PathBuf) {
         self.program = Some(program);
     }
@@ -152,24 +149,14 @@ impl Listeners {
 
     /// Serves requests until `stop` is cancelled. Then ends streams, waits briefly for running requests and removes the
     /// socket file.
-    pub async fn serve<B: Backend>(self, backend: Arc<B>, stop: CancellationToken) {
+    pub async fn serve(self, backend: Arc<dyn Backend>, stop: CancellationToken) {
         self.serve_users(backend, None, stop).await;
     }
 
     /// Like [`Self::serve`], with the users, the node's role and the audit log of `authority`.
-    #[doc(hidden)]
-    pub fn serve_users<B: Backend>(
-        self,
-        backend: Arc<B>,
-        authority: Option<Arc<dyn Authority>>,
-        stop: CancellationToken,
-    ) -> BoxFuture<'static, ()> {
-        self.serve_erased(backend, authority, stop)
-    }
-
-    fn serve_erased(
+    pub fn serve_users(
         mut self,
-        backend: Arc<dyn ErasedBackend>,
+        backend: Arc<dyn Backend>,
         authority: Option<Arc<dyn Authority>>,
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {
@@ -206,12 +193,8 @@ impl Listeners {
                 deployments
                     .admit_delegate(delegate, users.iter().flat_map(|it| it.users()).collect())
             };
-            let polling = app
-                .backend
-                .fleet()
-                .map(|it| it.poll_repositories(Arc::new(tickets)));
-            let _polling =
-                polling.map(|it| tokio_util::task::AbortOnDropHandle::new(tokio::spawn(it)));
+            let polling = app.backend.poll_repositories(Arc::new(tickets));
+            let _polling = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(polling));
             let server = Server {
                 service: TowerToHyperService::new(router(app)),
                 authority,

@@ -1,8 +1,9 @@
 //! Limits the memory that files and declarations take together while the daemon works on them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use starling_api::{ApiError, codes};
 
 /// Maximum for all users together, in bytes.
@@ -32,15 +33,11 @@ impl Memory {
         reservation.grow(bytes)?;
         Ok(reservation)
     }
-
-    fn users(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Reservation {
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
-        let mut users = self.memory.users();
+        let mut users = self.memory.0.lock();
         let (own, total) = (
             users.get(&self.user).copied().unwrap_or_default(),
             users.values().sum::<usize>(),
@@ -57,7 +54,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut users = self.memory.users();
+        let mut users = self.memory.0.lock();
         if let Some(own) = users.get_mut(&self.user) {
             *own -= self.bytes;
         }
@@ -80,6 +77,6 @@ mod tests {
         drop(first);
         assert!(memory.reserve("c", MAX_PER_USER).is_ok());
         drop(second);
-        assert!(memory.users().is_empty());
+        assert!(memory.0.lock().is_empty());
     }
 }

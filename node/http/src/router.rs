@@ -8,7 +8,6 @@ use axum::routing::get;
 use axum::{Router, middleware};
 use starling_api::{ApiError, clipped, codes};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
-use utoipa::openapi::{Array, Object, OneOf, RefOr, Schema, Type};
 use utoipa::{Modify, OpenApi};
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 use utoipa_axum::routes;
@@ -172,37 +171,10 @@ fn collected(describes: bool) -> OpenApiRouter<App> {
 
 /// The OpenAPI document, as JSON.
 pub fn openapi() -> String {
-    let (_, mut document) = collected(true).split_for_parts();
-    describe_added_keys(&mut document);
+    let (_, document) = collected(true).split_for_parts();
     document
         .to_pretty_json()
         .unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
-}
-
-/// Adds the job keys for which the released types have no fields.
-fn describe_added_keys(document: &mut utoipa::openapi::OpenApi) {
-    let text = || Object::with_type(Type::String);
-    let key = OneOf::builder().item(text()).item(Array::new(text())).description(Some(
-        "Services only. Free IPv4 or IPv6 addresses of the LAN, at most 4, which a node with a ready task holds. \
-         Responses list each as the constraint `floating-address=ADDRESS`. Default: none.",
-    ));
-    let request = document
-        .components
-        .as_mut()
-        .and_then(|it| it.schemas.get_mut("JobRequest"));
-    if let Some(RefOr::T(Schema::Object(request))) = request {
-        request.properties.insert("address".to_owned(), key.into());
-    }
-    let update = document
-        .components
-        .as_mut()
-        .and_then(|it| it.schemas.get_mut("UpdateRequest"));
-    let added = <starling_api::update_keys::UpdateKeys as utoipa::PartialSchema>::schema();
-    if let (Some(RefOr::T(Schema::Object(update))), RefOr::T(Schema::Object(added))) =
-        (update, added)
-    {
-        update.properties.extend(added.properties);
-    }
 }
 
 /// Builds the router. The guard answers the requests that match no route.

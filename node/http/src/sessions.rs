@@ -7,10 +7,11 @@ use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use starling_api::authority::Proof;
@@ -130,7 +131,7 @@ impl Sessions {
     }
 
     fn stored(&self) -> MutexGuard<'_, Stored> {
-        let mut stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stored = self.stored.lock();
         stored.sessions.retain(|it| it.is_open());
         stored
     }
@@ -204,7 +205,7 @@ impl Sessions {
     /// Writes the open sessions to disk.
     pub(crate) async fn save(self: Arc<Self>) -> io::Result<()> {
         let write = move || {
-            let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+            let _writing = self.writing.lock();
             let (listener, sessions) = (self.listener(), self.list());
             let sessions: Vec<&Session> = sessions.iter().map(Arc::as_ref).collect();
             let text = serde_json::to_string(&Stored { listener, sessions })?;

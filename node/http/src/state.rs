@@ -7,8 +7,8 @@ use starling_api::{ApiError, PageView, codes};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use crate::backend::Backend;
 use crate::deployments::Deployments;
-use crate::erased::ErasedBackend;
 use crate::error::HttpError;
 use crate::guard::Secret;
 use crate::memory::Memory;
@@ -17,7 +17,7 @@ use crate::sessions::Sessions;
 
 #[derive(Clone)]
 pub(crate) struct App {
-    pub(crate) backend: Arc<dyn ErasedBackend>,
+    pub(crate) backend: Arc<dyn Backend>,
     pub(crate) web_ui: WebUiListener,
     pub(crate) deployments: Arc<Deployments>,
     pub(crate) memory: Memory,

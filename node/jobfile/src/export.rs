@@ -15,26 +15,11 @@ pub fn job_file(mut job: JobRequest) -> Result<String, toml::ser::Error> {
         }
         (None, None) => "# The job has no name, so every `apply` submits a new job.\n",
     };
+    job.separate_addresses();
+    // The cluster has validated the job.
+    let _ = job.read_update_constraints();
     use_larger_units(&mut job);
-    let address = match job.take_addresses() {
-        addresses if addresses.is_empty() => String::new(),
-        addresses => format!("address = {}\n", toml::Value::from(addresses)),
-    };
-    let mut keys = job.take_update_keys().unwrap_or_default();
-    keys.promote
-        .iter_mut()
-        .for_each(|it| convert(it, "ms", &TIME_UNITS));
-    let update = match toml::to_string(&keys)? {
-        keys if keys.is_empty() => keys,
-        keys => format!(
-            "\n[update]\n{}{keys}",
-            toml::to_string(&job.update.take().unwrap_or_default())?
-        ),
-    };
-    Ok(format!(
-        "{comment}{address}{}{update}",
-        toml::to_string(&job)?
-    ))
+    Ok(format!("{comment}{}", toml::to_string(&job)?))
 }
 
 /// The API returns sizes in bytes and times in milliseconds.
@@ -58,7 +43,7 @@ fn use_larger_units(job: &mut JobRequest) {
         times.extend([&mut ready.every, &mut ready.timeout]);
     }
     if let Some(update) = &mut job.update {
-        times.extend([&mut update.watch, &mut update.within]);
+        times.extend([&mut update.watch, &mut update.within, &mut update.promote]);
     }
     if let Some(health) = &mut job.health {
         times.extend([&mut health.interval, &mut health.timeout]);

@@ -36,7 +36,6 @@ fn list(values: &[MissingValue]) -> String {
 
 /// An error in reading or validating a job file.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum JobFileError {
     /// The file, or one that it refers to, cannot be read or parsed.
     #[error("{file}: {problem}")]

@@ -2,8 +2,6 @@
 //!
 //! An internal package of the daemon, without a stable API.
 
-#![doc(hidden)]
-
 mod budget;
 pub mod cluster_state;
 pub mod compose;

@@ -1,28 +1,28 @@
 //! Converts the batch settings of a job, and the launch of an offered task.
 
-use starling_api::{ApiError, LaunchRequest, Quantity};
+use starling_api::{ApiError, JobRequest, LaunchRequest};
 use starling_spec::job::MAX_SPEC_BYTES;
 use starling_spec::{Batch, Launch};
 use starling_types::codec;
 
-/// The keys `max_parallel`, `max_failures`, `keep_alive` and `offers`.
-pub(crate) type Keys = (Option<u32>, Option<u32>, Option<Quantity>, Option<bool>);
-
-pub(crate) fn from_request(keys: Keys) -> Result<Batch, ApiError> {
-    let (max_parallel, max_failures, keep_alive, offers) = keys;
-    let keep_alive = keep_alive.map(|span| span.long_millis("keep_alive"));
+pub(crate) fn take_batch(job: &mut JobRequest) -> Result<Batch, ApiError> {
+    let keep_alive = job
+        .keep_alive
+        .take()
+        .map(|span| span.long_millis("keep_alive"));
     let mut batch = Batch::default();
-    batch.max_parallel = max_parallel;
-    batch.max_failures = max_failures;
+    batch.max_parallel = job.max_parallel;
+    batch.max_failures = job.max_failures;
     batch.keep_alive_ms = keep_alive.transpose()?;
-    batch.offers = offers.unwrap_or_default();
+    batch.offers = job.offers.unwrap_or_default();
     Ok(batch)
 }
 
-pub(crate) fn keys(batch: &Batch) -> Keys {
-    let keep_alive = batch.keep_alive_ms.map(|ms| format!("{ms}ms").into());
-    let offers = batch.offers.then_some(true);
-    (batch.max_parallel, batch.max_failures, keep_alive, offers)
+pub(crate) fn put_batch(batch: &Batch, job: &mut JobRequest) {
+    job.max_parallel = batch.max_parallel;
+    job.max_failures = batch.max_failures;
+    job.keep_alive = batch.keep_alive_ms.map(|ms| format!("{ms}ms").into());
+    job.offers = batch.offers.then_some(true);
 }
 
 /// Converts a launch request. The job's acting owner validates the launch together with the job.

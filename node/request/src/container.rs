@@ -1,116 +1,67 @@
 //! The part of a request that is for containers only.
 
-use std::collections::BTreeMap;
+use std::mem::take;
 
-use starling_api::{ApiError, HealthRequest, PullPolicy, Quantity, RuntimeRequest};
+use starling_api::{ApiError, HealthRequest, JobRequest, PullPolicy};
 use starling_spec::options::ContainerOptions;
 use starling_spec::{Container, HealthCheck, Pull, ResolvedImage, Runtime};
 
-use crate::{SharedFields, engine, from_spec_error, health, parse};
+use crate::{engine, from_spec_error, health, parse};
 
-/// The request fields that only containers have.
-#[derive(Default)]
-pub(crate) struct ContainerFields {
-    pub(crate) image: Option<String>,
-    pub(crate) pull: Option<PullPolicy>,
-    pub(crate) entrypoint: Option<Vec<String>>,
-    pub(crate) read_only: Option<bool>,
-    pub(crate) fs_group: Option<u32>,
-    pub(crate) labels: BTreeMap<String, String>,
-    pub(crate) cap_add: Vec<String>,
-    pub(crate) cap_drop: Vec<String>,
-    pub(crate) no_new_privileges: Option<bool>,
-    pub(crate) tmpfs: Vec<String>,
-    pub(crate) shm_size: Option<Quantity>,
-    pub(crate) hostname: Option<String>,
-    pub(crate) extra_hosts: Vec<String>,
-    pub(crate) init: Option<bool>,
-    pub(crate) stop_signal: Option<String>,
-    pub(crate) privileged: Option<bool>,
-    pub(crate) devices: Vec<String>,
-    pub(crate) host_network: Option<bool>,
-    pub(crate) host_pid: Option<bool>,
-    pub(crate) groups: Vec<String>,
-    pub(crate) sysctls: BTreeMap<String, String>,
-    pub(crate) networks: BTreeMap<String, Vec<String>>,
-    pub(crate) engine: Option<RuntimeRequest>,
-}
-
-/// Returns the container of a request, or `None` without an image. Takes the health check out of
-/// `shared` if the container runtime runs it.
-pub(crate) fn from_request(
-    fields: ContainerFields,
-    shared: &mut SharedFields,
-    is_vm: bool,
-) -> Result<Option<Box<Container>>, ApiError> {
-    if fields.image.is_none() {
-        return reject_without_image(&fields, shared, is_vm).map(|()| None);
-    }
-    let ContainerFields {
-        image,
-        pull,
-        entrypoint,
-        read_only,
-        fs_group,
-        labels,
-        cap_add,
-        cap_drop,
-        no_new_privileges,
-        tmpfs,
-        shm_size,
-        hostname,
-        extra_hosts,
-        init,
-        stop_signal,
-        privileged,
-        devices,
-        host_network,
-        host_pid,
-        groups,
-        sysctls,
-        networks,
-        engine,
-    } = fields;
-    let volumes = shared.volumes.iter().map(|text| text.parse());
-    let is_delayed = ContainerOptions::parse(&labels)
+/// Takes the keys of a container out of a request. Returns `None` without an image. The health check stays unless the
+/// container runtime runs it.
+pub(crate) fn take_container(job: &mut JobRequest) -> Result<Option<Box<Container>>, ApiError> {
+    let Some(image) = job.image.take() else {
+        return reject_without_image(job).map(|()| None);
+    };
+    let volumes = job.volumes.iter().map(|text| text.parse());
+    let is_delayed = ContainerOptions::parse(&job.labels)
         .map_err(from_spec_error)?
         .checks
         .is_some();
     let container = Container {
-        image: image.unwrap_or_default(),
-        pull: match pull {
+        image,
+        pull: match job.pull {
             None | Some(PullPolicy::Missing) => Pull::Missing,
             Some(PullPolicy::Never) => Pull::Never,
             Some(PullPolicy::Always) => Pull::Always,
         },
         processors: Vec::new(),
         resolved: ResolvedImage::default(),
-        entrypoint,
-        read_only: read_only.unwrap_or_default(),
-        fs_group,
-        pids: shared.pids,
+        entrypoint: take(&mut job.entrypoint),
+        read_only: job.read_only.unwrap_or_default(),
+        fs_group: job.fs_group,
+        pids: job.pids,
         volumes: volumes.collect::<Result<_, _>>().map_err(from_spec_error)?,
-        ports: parse::ports(&shared.ports)?,
-        health: engine_check(&mut shared.health, is_delayed)?,
+        ports: parse::ports(&job.ports)?,
+        health: engine_check(&mut job.health, is_delayed)?,
         runtime: Runtime {
-            labels,
-            cap_add,
-            cap_drop,
-            no_new_privileges: no_new_privileges.unwrap_or_default(),
-            tmpfs,
-            shm_size: shm_size.map(|size| size.disk("shm_size")).transpose()?,
-            hostname,
-            extra_hosts,
-            init: init.unwrap_or_default(),
-            stop_signal,
-            privileged: privileged.unwrap_or_default(),
-            devices,
-            host_network: host_network.unwrap_or_default(),
-            host_pid: host_pid.unwrap_or_default(),
-            groups,
-            sysctls,
-            networks,
-            options: engine.map(engine::from_request).unwrap_or_default(),
+            labels: take(&mut job.labels),
+            cap_add: take(&mut job.cap_add),
+            cap_drop: take(&mut job.cap_drop),
+            no_new_privileges: job.no_new_privileges.unwrap_or_default(),
+            tmpfs: take(&mut job.tmpfs),
+            shm_size: job
+                .shm_size
+                .take()
+                .map(|size| size.disk("shm_size"))
+                .transpose()?,
+            hostname: take(&mut job.hostname),
+            extra_hosts: take(&mut job.extra_hosts),
+            init: job.init.unwrap_or_default(),
+            stop_signal: take(&mut job.stop_signal),
+            privileged: job.privileged.unwrap_or_default(),
+            devices: take(&mut job.devices),
+            host_network: job.host_network.unwrap_or_default(),
+            host_pid: job.host_pid.unwrap_or_default(),
+            groups: take(&mut job.groups),
+            sysctls: take(&mut job.sysctls),
+            networks: take(&mut job.networks),
+            options: job
+                .engine
+                .take()
+                .map(engine::from_request)
+                .unwrap_or_default(),
         }
         .with_split_aliases(),
     };
@@ -137,62 +88,34 @@ fn engine_check(
 }
 
 /// Rejects fields that would be ignored without an image.
-fn reject_without_image(
-    fields: &ContainerFields,
-    shared: &SharedFields,
-    is_vm: bool,
-) -> Result<(), ApiError> {
-    let ContainerFields {
-        image: _,
-        pull,
-        entrypoint,
-        read_only,
-        fs_group,
-        labels,
-        cap_add,
-        cap_drop,
-        no_new_privileges,
-        tmpfs,
-        shm_size,
-        hostname,
-        extra_hosts,
-        init,
-        stop_signal,
-        privileged,
-        devices,
-        host_network,
-        host_pid,
-        groups,
-        sysctls,
-        networks,
-        engine,
-    } = fields;
+fn reject_without_image(job: &JobRequest) -> Result<(), ApiError> {
+    let is_vm = job.vm.is_some();
     let given = [
-        ("pull", pull.is_some()),
-        ("entrypoint", entrypoint.is_some()),
-        ("read_only", read_only.is_some()),
-        ("fs_group", fs_group.is_some()),
-        ("pids", shared.pids.is_some() && is_vm),
-        ("volumes", !shared.volumes.is_empty() && is_vm),
-        ("labels", !labels.is_empty()),
-        ("cap_add", !cap_add.is_empty()),
-        ("cap_drop", !cap_drop.is_empty()),
-        ("no_new_privileges", no_new_privileges.is_some()),
-        ("tmpfs", !tmpfs.is_empty()),
-        ("shm_size", shm_size.is_some()),
-        ("hostname", hostname.is_some()),
-        ("extra_hosts", !extra_hosts.is_empty()),
-        ("init", init.is_some()),
-        ("stop_signal", stop_signal.is_some()),
-        ("privileged", privileged.is_some()),
-        ("devices", !devices.is_empty()),
-        ("host_network", host_network.is_some()),
-        ("host_pid", host_pid.is_some()),
-        ("groups", !groups.is_empty()),
-        ("sysctls", !sysctls.is_empty()),
-        ("networks", !networks.is_empty()),
-        ("engine", engine.is_some()),
-        ("ports", !shared.ports.is_empty() && !is_vm),
+        ("pull", job.pull.is_some()),
+        ("entrypoint", job.entrypoint.is_some()),
+        ("read_only", job.read_only.is_some()),
+        ("fs_group", job.fs_group.is_some()),
+        ("pids", job.pids.is_some() && is_vm),
+        ("volumes", !job.volumes.is_empty() && is_vm),
+        ("labels", !job.labels.is_empty()),
+        ("cap_add", !job.cap_add.is_empty()),
+        ("cap_drop", !job.cap_drop.is_empty()),
+        ("no_new_privileges", job.no_new_privileges.is_some()),
+        ("tmpfs", !job.tmpfs.is_empty()),
+        ("shm_size", job.shm_size.is_some()),
+        ("hostname", job.hostname.is_some()),
+        ("extra_hosts", !job.extra_hosts.is_empty()),
+        ("init", job.init.is_some()),
+        ("stop_signal", job.stop_signal.is_some()),
+        ("privileged", job.privileged.is_some()),
+        ("devices", !job.devices.is_empty()),
+        ("host_network", job.host_network.is_some()),
+        ("host_pid", job.host_pid.is_some()),
+        ("groups", !job.groups.is_empty()),
+        ("sysctls", !job.sysctls.is_empty()),
+        ("networks", !job.networks.is_empty()),
+        ("engine", job.engine.is_some()),
+        ("ports", !job.ports.is_empty() && !is_vm),
     ];
     match given.into_iter().find(|(_, given)| *given) {
         None => Ok(()),
@@ -207,85 +130,48 @@ fn reject_without_image(
     }
 }
 
-/// Returns the request fields for `container`, and sets those that it has in `shared`.
-pub(crate) fn into_request(container: &Container, shared: &mut SharedFields) -> ContainerFields {
-    let Container {
-        image,
-        pull,
-        // Found when the image is resolved, not requested.
-        processors: _,
-        resolved: _,
-        entrypoint,
-        read_only,
-        fs_group,
-        pids,
-        volumes,
-        ports,
-        health,
-        runtime,
-    } = container.clone();
-    let networks = runtime.aliases();
-    let Runtime {
-        labels,
-        cap_add,
-        cap_drop,
-        no_new_privileges,
-        tmpfs,
-        shm_size,
-        hostname,
-        extra_hosts,
-        init,
-        stop_signal,
-        privileged,
-        devices,
-        host_network,
-        host_pid,
-        groups,
-        sysctls,
-        networks: _,
-        options,
-    } = runtime;
-    shared.pids = pids;
-    shared.volumes = volumes.iter().map(ToString::to_string).collect();
-    shared.ports = ports.iter().map(ToString::to_string).collect();
-    if shared.health.is_none() {
-        shared.health = health.as_ref().map(health::into_request);
+/// Sets the keys of a container. A health check that the request has already stays.
+pub(crate) fn put_container(container: &Container, job: &mut JobRequest) {
+    job.networks = container.runtime.aliases();
+    let runtime = container.runtime.clone();
+    job.image = Some(container.image.clone());
+    job.pull = match container.pull {
+        Pull::Missing => None,
+        Pull::Never => Some(PullPolicy::Never),
+        Pull::Always => Some(PullPolicy::Always),
+    };
+    job.entrypoint.clone_from(&container.entrypoint);
+    job.read_only = container.read_only.then_some(true);
+    job.fs_group = container.fs_group;
+    job.pids = container.pids;
+    job.volumes = container.volumes.iter().map(ToString::to_string).collect();
+    job.ports = container.ports.iter().map(ToString::to_string).collect();
+    if job.health.is_none() {
+        job.health = container.health.as_ref().map(health::into_request);
     }
-    ContainerFields {
-        image: Some(image),
-        pull: match pull {
-            Pull::Missing => None,
-            Pull::Never => Some(PullPolicy::Never),
-            Pull::Always => Some(PullPolicy::Always),
-        },
-        entrypoint,
-        read_only: read_only.then_some(true),
-        fs_group,
-        labels,
-        cap_add,
-        cap_drop,
-        no_new_privileges: no_new_privileges.then_some(true),
-        tmpfs,
-        shm_size: shm_size.map(|bytes| bytes.to_string().into()),
-        hostname,
-        extra_hosts,
-        init: init.then_some(true),
-        stop_signal,
-        privileged: privileged.then_some(true),
-        devices,
-        host_network: host_network.then_some(true),
-        host_pid: host_pid.then_some(true),
-        groups,
-        sysctls,
-        networks,
-        engine: engine::into_request(options),
-    }
+    job.labels = runtime.labels;
+    job.cap_add = runtime.cap_add;
+    job.cap_drop = runtime.cap_drop;
+    job.tmpfs = runtime.tmpfs;
+    job.hostname = runtime.hostname;
+    job.extra_hosts = runtime.extra_hosts;
+    job.stop_signal = runtime.stop_signal;
+    job.devices = runtime.devices;
+    job.groups = runtime.groups;
+    job.sysctls = runtime.sysctls;
+    job.no_new_privileges = runtime.no_new_privileges.then_some(true);
+    job.init = runtime.init.then_some(true);
+    job.privileged = runtime.privileged.then_some(true);
+    job.host_network = runtime.host_network.then_some(true);
+    job.host_pid = runtime.host_pid.then_some(true);
+    job.shm_size = runtime.shm_size.map(|bytes| bytes.to_string().into());
+    job.engine = engine::into_request(runtime.options);
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use starling_api::{DeviceRequest, JobRequest};
+    use starling_api::{DeviceRequest, RuntimeRequest};
 
     use super::super::{request_from_spec, spec_from_request};
     use super::*;

@@ -139,10 +139,11 @@ fn network_from_request((name, request): (String, NetworkRequest)) -> (String, N
 }
 
 fn network_into_request((name, options): (String, NetworkOptions)) -> (String, NetworkRequest) {
-    let mut request = NetworkRequest::default();
-    request.driver_options = options.driver_options;
-    request.ipv6 = options.ipv6.then_some(true);
-    request.subnets = options.subnets;
-    request.addresses = options.addresses;
+    let request = NetworkRequest {
+        driver_options: options.driver_options,
+        ipv6: options.ipv6.then_some(true),
+        subnets: options.subnets,
+        addresses: options.addresses,
+    };
     (name, request)
 }

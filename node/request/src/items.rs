@@ -2,18 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use starling_api::{ApiError, ContentRef, ItemSource};
+use starling_api::{ApiError, ContentRef, ItemSource, JobRequest};
 use starling_spec::content::DEFAULT_MODE;
 use starling_spec::items::{Array, Items};
 use starling_spec::{JobFile, JobSpec};
 
 /// The keys `each_file`, `each_line` and `array`.
-pub(crate) type Keys = (Option<ItemSource>, Option<ItemSource>, Option<String>);
-
 /// Sets the items of a spec whose count is already set. An array replaces the default count.
-pub(crate) fn apply(spec: &mut JobSpec, keys: Keys) -> Result<(), ApiError> {
+pub(crate) fn take_items(job: &mut JobRequest, spec: &mut JobSpec) -> Result<(), ApiError> {
     let mut items = Items::default();
-    match keys {
+    match (job.each_file.take(), job.each_line.take(), job.array.take()) {
         (None, None, None) => return Ok(()),
         (Some(files), None, None) => items.files = Some(content("each_file", files)?),
         (None, Some(lines), None) => items.lines = Some(content("each_line", lines)?),
@@ -66,15 +64,13 @@ fn content(key: &'static str, source: ItemSource) -> Result<JobFile, ApiError> {
     })
 }
 
-pub(crate) fn keys(spec: &JobSpec) -> Keys {
+pub(crate) fn put_items(spec: &JobSpec, job: &mut JobRequest) {
     let source = |file: JobFile| {
         let (hash, size) = (file.hash.to_string(), file.size);
         ItemSource::Uploaded(ContentRef { hash, size })
     };
     let items = spec.items.as_deref().cloned().unwrap_or_default();
-    (
-        items.files.map(source),
-        items.lines.map(source),
-        items.array,
-    )
+    job.each_file = items.files.map(source);
+    job.each_line = items.lines.map(source);
+    job.array = items.array;
 }

@@ -32,7 +32,6 @@ pub fn amount(resource: &str, amount: &Quantity) -> Result<u64, ApiError> {
 }
 
 /// Checks the length and characters of a project's name.
-#[doc(hidden)]
 pub fn check_project_name(name: &str) -> Result<(), ApiError> {
     parse::name("project", Some(name.to_owned())).map(drop)
 }

@@ -18,7 +18,7 @@ fn route_from_request(request: RouteRequest) -> Result<Route, SpecError> {
     let path_match = match request.path_match {
         Some(PathMatch::Exact) => route::PathMatch::Exact,
         Some(PathMatch::StartsWith) => route::PathMatch::StartsWith,
-        _ => route::PathMatch::Prefix,
+        None | Some(PathMatch::Prefix) => route::PathMatch::Prefix,
     };
     let mut route = Route::parse(&request.publish, path_match)?;
     let options = &mut route.options;
@@ -46,7 +46,7 @@ fn route_from_request(request: RouteRequest) -> Result<Route, SpecError> {
     options.protocol = match request.protocol {
         Some(RouteProtocol::H2c) => Protocol::H2c,
         Some(RouteProtocol::Https) => Protocol::Https,
-        _ => Protocol::Http,
+        None | Some(RouteProtocol::Http) => Protocol::Http,
     };
     Ok(route)
 }
@@ -66,20 +66,16 @@ fn route_into_request(route: &Route) -> RouteRequest {
     let options = route.options.clone();
     request.https_only = options.https_only;
     request.allow = options.allow.iter().map(ToString::to_string).collect();
-    request.basic_auth = options.basic_auth.map(|auth| {
-        let mut request = BasicAuthRequest::default();
-        request.users = auth.users;
-        request.realm = auth.realm;
-        request.user_header = auth.user_header;
-        request.remove_header = auth.remove_header;
-        request
+    request.basic_auth = options.basic_auth.map(|auth| BasicAuthRequest {
+        users: auth.users,
+        realm: auth.realm,
+        user_header: auth.user_header,
+        remove_header: auth.remove_header,
     });
-    request.forward_auth = options.forward_auth.map(|auth| {
-        let mut request = ForwardAuthRequest::default();
-        request.url = auth.url;
-        request.request_headers = auth.request_headers;
-        request.response_headers = auth.response_headers;
-        request
+    request.forward_auth = options.forward_auth.map(|auth| ForwardAuthRequest {
+        url: auth.url,
+        request_headers: auth.request_headers,
+        response_headers: auth.response_headers,
     });
     request.strip_prefix = options.strip_prefix;
     request.request_headers = options.request_headers;

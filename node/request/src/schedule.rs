@@ -20,29 +20,12 @@ pub fn fill_in_time_zone(request: &mut JobRequest) {
     }
 }
 
-/// The request fields that describe a schedule.
-#[derive(Default)]
-pub(crate) struct ScheduleFields {
-    pub(crate) schedule: Option<String>,
-    pub(crate) time_zone: Option<String>,
-    pub(crate) overlap: Option<OverlapPolicy>,
-    pub(crate) late: Option<Quantity>,
-    pub(crate) on: Option<RunsOn>,
-}
-
-pub(crate) fn from_request(fields: ScheduleFields) -> Result<Option<Box<Schedule>>, ApiError> {
-    let ScheduleFields {
-        schedule,
-        time_zone,
-        overlap,
-        late,
-        on,
-    } = fields;
-    let Some(pattern) = &schedule else {
+pub(crate) fn take_schedule(job: &mut JobRequest) -> Result<Option<Box<Schedule>>, ApiError> {
+    let Some(pattern) = job.schedule.take() else {
         let given = [
-            ("time_zone", time_zone.is_some()),
-            ("overlap", overlap.is_some()),
-            ("late", late.is_some()),
+            ("time_zone", job.time_zone.is_some()),
+            ("overlap", job.overlap.is_some()),
+            ("late", job.late.is_some()),
         ];
         return match given.iter().find(|(_, given)| *given) {
             Some((field, _)) => Err(ApiError::invalid(
@@ -55,38 +38,33 @@ pub(crate) fn from_request(fields: ScheduleFields) -> Result<Option<Box<Schedule
     };
     let schedule = Schedule {
         pattern: pattern.split_whitespace().collect::<Vec<_>>().join(" "),
-        time_zone: time_zone.unwrap_or_else(local_zone),
-        overlap: match overlap {
+        time_zone: job.time_zone.take().unwrap_or_else(local_zone),
+        overlap: match job.overlap {
             None | Some(OverlapPolicy::Skip) => Overlap::Skip,
             Some(OverlapPolicy::Allow) => Overlap::Allow,
             Some(OverlapPolicy::Replace) => Overlap::Replace,
         },
-        late_ms: late
+        late_ms: job
+            .late
             .as_ref()
             .map_or(Ok(DEFAULT_LATE_MS), |late| late.long_millis("late"))?,
-        each_node: on == Some(RunsOn::EachNode),
+        each_node: job.on == Some(RunsOn::EachNode),
     };
     Times::check(&schedule).map_err(from_spec_error)?;
     Ok(Some(Box::new(schedule)))
 }
 
-pub(crate) fn into_request(schedule: &Schedule) -> ScheduleFields {
-    let Schedule {
-        pattern,
-        time_zone,
-        overlap,
-        late_ms,
-        each_node,
-    } = schedule;
-    ScheduleFields {
-        schedule: Some(pattern.clone()),
-        time_zone: Some(time_zone.clone()),
-        overlap: match overlap {
-            Overlap::Skip => None,
-            Overlap::Allow => Some(OverlapPolicy::Allow),
-            Overlap::Replace => Some(OverlapPolicy::Replace),
-        },
-        late: (*late_ms != DEFAULT_LATE_MS).then(|| Quantity::Text(format!("{late_ms}ms"))),
-        on: each_node.then_some(RunsOn::EachNode),
+pub(crate) fn put_schedule(schedule: &Schedule, job: &mut JobRequest) {
+    job.schedule = Some(schedule.pattern.clone());
+    job.time_zone = Some(schedule.time_zone.clone());
+    job.overlap = match schedule.overlap {
+        Overlap::Skip => None,
+        Overlap::Allow => Some(OverlapPolicy::Allow),
+        Overlap::Replace => Some(OverlapPolicy::Replace),
+    };
+    job.late = (schedule.late_ms != DEFAULT_LATE_MS)
+        .then(|| Quantity::Text(format!("{}ms", schedule.late_ms)));
+    if schedule.each_node {
+        job.on = Some(RunsOn::EachNode);
     }
 }

@@ -1,25 +1,13 @@
 //! Converts reservations, priorities, named resources and placement rules.
 
-use std::collections::BTreeMap;
+use std::mem::take;
 
-use starling_api::{ApiError, JobPriority, Quantity, Reservation};
+use starling_api::{ApiError, JobPriority, JobRequest, Quantity, Reservation};
 use starling_placement::Priority;
 use starling_placement::items::WHOLE;
+use starling_spec::JobSpec;
 use starling_spec::job::DEFAULT_CPU;
 use starling_spec::options::ContainerOptions;
-use starling_spec::{JobSpec, Sharing};
-
-/// The request fields by which a job shares the cluster with others.
-pub(crate) struct SharingFields {
-    pub(crate) request: Option<Reservation>,
-    pub(crate) resources: BTreeMap<String, Quantity>,
-    pub(crate) priority: Option<JobPriority>,
-    pub(crate) gang: Option<bool>,
-    pub(crate) spread: Option<String>,
-    pub(crate) near: Vec<String>,
-    pub(crate) apart: Vec<String>,
-    pub(crate) max_unavailable: Option<u32>,
-}
 
 /// The API's name for a priority.
 pub const fn priority_view(priority: Priority) -> JobPriority {
@@ -31,32 +19,24 @@ pub const fn priority_view(priority: Priority) -> JobPriority {
     }
 }
 
-/// Applies the fields to a specification that has its limits and its restart policy.
-pub(crate) fn apply(fields: SharingFields, spec: &mut JobSpec) -> Result<(), ApiError> {
-    let SharingFields {
-        request,
-        resources,
-        priority,
-        gang,
-        spread,
-        near,
-        apart,
-        max_unavailable,
-    } = fields;
-    reserve(&request.unwrap_or_default(), spec)?;
+/// Moves the keys to a specification that has its limits and its restart policy.
+pub(crate) fn take_sharing(job: &mut JobRequest, spec: &mut JobSpec) -> Result<(), ApiError> {
+    if let Some(request) = &job.request {
+        reserve(request, spec)?;
+    }
     // The default is not stored, so that specifying it does not change a job.
     let default = spec.priority();
     let mut others = Priority::ALL.into_iter().filter(|other| *other != default);
     let sharing = &mut spec.sharing;
-    sharing.priority = others.find(|other| Some(priority_view(*other)) == priority);
-    for (name, amount) in resources {
+    sharing.priority = others.find(|other| Some(priority_view(*other)) == job.priority);
+    for (name, amount) in take(&mut job.resources) {
         sharing.resources.insert(name, amount.items("resources")?);
     }
-    sharing.gang = gang.unwrap_or_default();
-    sharing.spread = spread;
-    sharing.near = near;
-    sharing.apart = apart;
-    sharing.max_unavailable = max_unavailable;
+    sharing.gang = job.gang.unwrap_or_default();
+    sharing.spread = job.spread.take();
+    sharing.near = take(&mut job.near);
+    sharing.apart = take(&mut job.apart);
+    sharing.max_unavailable = job.max_unavailable;
     if let Some(container) = &mut spec.container {
         sharing.set = ContainerOptions::edit(&mut container.runtime.labels, |it| it.set.take());
     }
@@ -97,18 +77,10 @@ fn reserve(request: &Reservation, spec: &mut JobSpec) -> Result<(), ApiError> {
     Ok(())
 }
 
-pub(crate) fn into_request(spec: &JobSpec) -> SharingFields {
-    let Sharing {
-        priority,
-        resources,
-        gang,
-        spread,
-        near,
-        apart,
-        max_unavailable,
-        ..
-    } = spec.sharing.clone();
-    let (need, mut request) = (spec.main_need(), Reservation::default());
+/// Sets the keys in a request that has the labels of its container.
+pub(crate) fn put_sharing(spec: &JobSpec, job: &mut JobRequest) {
+    let need = spec.main_need();
+    let mut request = Reservation::default();
     let is_specified = need.cpu != spec.cpu_limit.unwrap_or(DEFAULT_CPU)
         || crate::sizing::defaults_to_auto(spec, spec.sizing.target.is_some());
     if is_specified && spec.sizing.cpu.is_none() {
@@ -117,18 +89,21 @@ pub(crate) fn into_request(spec: &JobSpec) -> SharingFields {
     if need.memory > 0 && Some(need.memory) != spec.memory_limit && spec.sizing.memory.is_none() {
         request.memory = Some(need.memory.to_string().into());
     }
-    let items = |amount| Quantity::Number(f64::from(amount) / f64::from(WHOLE));
-    let resources = resources
+    let items = |amount: u32| Quantity::Number(f64::from(amount) / f64::from(WHOLE));
+    let sharing = spec.sharing.clone();
+    job.request = (request != Reservation::default()).then_some(request);
+    job.resources = sharing
+        .resources
         .into_iter()
-        .map(|(name, amount): (_, u32)| (name, items(amount)));
-    SharingFields {
-        request: (request != Reservation::default()).then_some(request),
-        resources: resources.collect(),
-        priority: priority.map(priority_view),
-        gang: gang.then_some(true),
-        spread,
-        near,
-        apart,
-        max_unavailable,
+        .map(|(name, amount)| (name, items(amount)))
+        .collect();
+    job.priority = sharing.priority.map(priority_view);
+    job.gang = sharing.gang.then_some(true);
+    job.spread = sharing.spread;
+    job.near = sharing.near;
+    job.apart = sharing.apart;
+    job.max_unavailable = sharing.max_unavailable;
+    if sharing.set.is_some() && spec.container.is_some() {
+        ContainerOptions::edit(&mut job.labels, |options| options.set = sharing.set);
     }
 }

@@ -1,7 +1,7 @@
 //! Converts performance targets, ranges and `sleep_after`.
 
 use starling_api::quantity::AUTO;
-use starling_api::{ApiError, Quantity, Reservation, TargetRequest};
+use starling_api::{ApiError, JobRequest, Quantity, TargetRequest};
 use starling_spec::sizing::{AUTO_CPU, AUTO_MEMORY, Bounds};
 use starling_spec::target_source::TargetSource;
 use starling_spec::version::Transition;
@@ -9,16 +9,6 @@ use starling_spec::{JobSpec, Metric, PerformanceTarget, Sizing};
 
 /// Maximum rate and total, in units of progress.
 const MAX_UNITS: f64 = 1e15;
-
-/// The request fields that only sizing reads.
-pub(crate) struct SizingFields {
-    pub(crate) target: Option<TargetRequest>,
-    pub(crate) max_count: Option<u32>,
-    pub(crate) sleep_after: Option<Quantity>,
-    pub(crate) progress_pipe: bool,
-    pub(crate) progress_total: Option<f64>,
-    pub(crate) progress_file: Option<String>,
-}
 
 /// Parses `auto`, `MIN..MAX`, `MIN..` or `..MAX`. Returns `None` for a single amount.
 fn range<T: Copy + Ord>(
@@ -46,11 +36,7 @@ pub fn memory_range(memory: Option<&Quantity>) -> Result<Option<Bounds<u64>>, Ap
 }
 
 /// The value of `cpu` or `memory` that specifies a range.
-pub(crate) fn range_text<T: Copy + Ord + ToString>(
-    range: Bounds<T>,
-    auto: Bounds<T>,
-    unit: &str,
-) -> Quantity {
+fn range_text<T: Copy + Ord + ToString>(range: Bounds<T>, auto: Bounds<T>, unit: &str) -> Quantity {
     let end = |end: T| end.to_string() + unit;
     let max = range.max.map(end).unwrap_or_default();
     match range == auto {
@@ -130,7 +116,6 @@ fn source_from_request(target: TargetRequest) -> Result<Option<Box<TargetSource>
 }
 
 fn target_into_request(target: PerformanceTarget, source: Option<&TargetSource>) -> TargetRequest {
-    let mut request = TargetRequest::default();
     let TargetSource {
         by_name,
         routes,
@@ -139,12 +124,19 @@ fn target_into_request(target: PerformanceTarget, source: Option<&TargetSource>)
         metric,
     } = source.cloned().unwrap_or_default();
     let given = |text: String| (!text.is_empty()).then_some(text);
-    (
-        request.by_name,
-        request.routes,
-        request.service,
-        request.command,
-    ) = (by_name, routes, given(service), command);
+    let mut request = TargetRequest {
+        by_name,
+        routes,
+        service: given(service),
+        command,
+        p95: None,
+        rate: None,
+        finish: None,
+        backlog: None,
+        metric: None,
+        port: None,
+        path: None,
+    };
     if let Some(Metric { name, port, path }) = metric {
         (request.metric, request.port, request.path) =
             (Some(name), (port > 0).then_some(port), given(path));
@@ -168,21 +160,15 @@ pub(crate) fn defaults_to_auto(spec: &JobSpec, has_target: bool) -> bool {
     has_target && spec.cpu_limit.is_none() && spec.vm.is_none() && !spec.sharing.gang
 }
 
-/// Applies the fields and the ranges of `cpu` and `memory` to an otherwise complete specification.
-pub(crate) fn apply(
-    fields: SizingFields,
-    (cpu, memory): (Option<Bounds<u32>>, Option<Bounds<u64>>),
-    request: &Reservation,
+/// Moves the keys, and the ranges that `cpu` and `memory` had, to an otherwise complete specification.
+pub(crate) fn take_sizing(
+    job: &mut JobRequest,
+    cpu: Option<Bounds<u32>>,
+    memory: Option<Bounds<u64>>,
     spec: &mut JobSpec,
 ) -> Result<(), ApiError> {
-    let SizingFields {
-        target,
-        max_count,
-        sleep_after,
-        progress_pipe,
-        progress_total,
-        progress_file,
-    } = fields;
+    let request = job.request.take().unwrap_or_default();
+    let target = job.target.take();
     for (key, is_conflict) in [
         ("cpu", cpu.is_some() && request.cpu.is_some()),
         ("memory", memory.is_some() && request.memory.is_some()),
@@ -199,17 +185,23 @@ pub(crate) fn apply(
     }
     let is_auto = request.cpu.is_none()
         && defaults_to_auto(spec, target.as_ref().is_some_and(|it| it.backlog.is_none()));
-    let sleep_after = sleep_after.map(|time| time.long_millis("sleep_after"));
-    let total = progress_total.map(|total| thousandths("progress.total", total));
+    let sleep_after = job
+        .sleep_after
+        .take()
+        .map(|time| time.long_millis("sleep_after"));
+    let total = job
+        .progress_total
+        .map(|total| thousandths("progress.total", total));
     let mut sizing = Sizing::default();
     sizing.target = target.as_ref().map(target_from_request).transpose()?;
     sizing.source = source_from_request(target.unwrap_or_default())?;
-    sizing.count = max_count.map(|max| Bounds::new(spec.count, Some(max)));
+    sizing.count = job.max_count.map(|max| Bounds::new(spec.count, Some(max)));
     sizing.cpu = cpu.or_else(|| is_auto.then_some(AUTO_CPU));
-    sizing.memory = memory;
     sizing.sleep_after_ms = sleep_after.transpose()?;
     sizing.total = total.transpose()?;
-    (sizing.file, sizing.pipe) = (progress_file, progress_pipe);
+    sizing.file = job.progress_file.take();
+    sizing.pipe = job.progress_pipe;
+    sizing.memory = memory;
     spec.set_sizing(sizing);
     Ok(())
 }
@@ -233,17 +225,25 @@ pub(crate) fn check_sleep(spec: &JobSpec) -> Result<(), ApiError> {
     }
 }
 
-pub(crate) fn into_request(sizing: &Sizing) -> SizingFields {
-    SizingFields {
-        target: sizing
-            .target
-            .map(|it| target_into_request(it, sizing.source.as_deref())),
-        max_count: sizing.count.and_then(|count| count.max),
-        sleep_after: sizing.sleep_after_ms.map(millis),
-        progress_pipe: sizing.pipe,
-        progress_total: sizing.total.map(units),
-        progress_file: sizing.file.clone(),
+/// Sets the keys. A range replaces the request's `count`, `cpu` or `memory`.
+pub(crate) fn put_sizing(sizing: &Sizing, job: &mut JobRequest) {
+    job.target = sizing
+        .target
+        .map(|target| target_into_request(target, sizing.source.as_deref()));
+    if let Some(range) = sizing.count {
+        job.count = range.min;
+        job.max_count = range.max;
     }
+    if let Some(range) = sizing.cpu {
+        job.cpu = Some(range_text(range, AUTO_CPU, "m"));
+    }
+    if let Some(range) = sizing.memory {
+        job.memory = Some(range_text(range, AUTO_MEMORY, ""));
+    }
+    job.sleep_after = sizing.sleep_after_ms.map(millis);
+    job.progress_pipe = sizing.pipe;
+    job.progress_total = sizing.total.map(units);
+    job.progress_file.clone_from(&sizing.file);
 }
 
 /// Whether a job can change from `current` to `next` without a restart. Both must have been converted from requests.

@@ -5,6 +5,8 @@ use starling_api::ReadyRequest;
 use starling_api::RestartPolicy;
 use starling_spec::Restart;
 
+use starling_api::Quantity;
+
 use super::*;
 
 #[test]

@@ -1,12 +1,11 @@
 //! Converts readiness checks and update settings.
 
-use starling_api::update_keys::UpdateKeys;
 use starling_api::{ApiError, Quantity, ReadyRequest, UpdateFailure, UpdateOrder, UpdateRequest};
 use starling_placement::Constraint;
 use starling_spec::readiness::DEFAULT_SPAN_MS;
 use starling_spec::update::{OnFailure, Order};
 use starling_spec::update_options::UpdateOptions;
-use starling_spec::{Readiness, Schedule, Update};
+use starling_spec::{JobSpec, Readiness, Schedule, Update};
 
 pub(crate) fn ready_from_request(
     ready: Option<ReadyRequest>,
@@ -63,6 +62,7 @@ pub(crate) fn from_request(update: Option<UpdateRequest>) -> Result<Option<Box<U
         watch,
         within,
         on_failure,
+        ..
     } = update;
     let defaults = Update::default();
     let span = |span: &Option<Quantity>, defaults, field| {
@@ -85,7 +85,7 @@ pub(crate) fn from_request(update: Option<UpdateRequest>) -> Result<Option<Box<U
     })))
 }
 
-pub(crate) fn into_request(update: &Update) -> UpdateRequest {
+fn into_request(update: &Update) -> UpdateRequest {
     let Update {
         order,
         at_once,
@@ -110,6 +110,7 @@ pub(crate) fn into_request(update: &Update) -> UpdateRequest {
             OnFailure::RollBack => None,
             OnFailure::Pause => Some(UpdateFailure::Pause),
         },
+        ..UpdateRequest::default()
     }
 }
 
@@ -119,13 +120,14 @@ const MANUAL: &str = "manual";
 const TIME_ZONE: &str = "CRON_TZ=";
 const UTC: &str = "UTC";
 
-pub(crate) fn options_from_keys(keys: UpdateKeys) -> Result<UpdateOptions, ApiError> {
-    let UpdateKeys {
+pub(crate) fn options_from_request(update: UpdateRequest) -> Result<UpdateOptions, ApiError> {
+    let UpdateRequest {
         canary,
         waves,
         promote,
         pull,
-    } = keys;
+        ..
+    } = update;
     let waves = waves
         .iter()
         .map(|it| it.parse::<Constraint>())
@@ -158,14 +160,19 @@ pub(crate) fn options_from_keys(keys: UpdateKeys) -> Result<UpdateOptions, ApiEr
     })
 }
 
-pub(crate) fn options_into_keys(options: &UpdateOptions) -> UpdateKeys {
-    let UpdateOptions {
+/// The key `update` of a job.
+pub fn update_settings(spec: &JobSpec) -> Option<UpdateRequest> {
+    let update = spec.update.as_deref().map(into_request);
+    let Some(UpdateOptions {
         canary,
         waves,
         promote_ms,
         pull,
-    } = options;
-    UpdateKeys {
+    }) = spec.update_options()
+    else {
+        return update;
+    };
+    Some(UpdateRequest {
         canary: Some(*canary).filter(|it| *it > 0),
         waves: waves.iter().map(ToString::to_string).collect(),
         promote: promote_ms.map(|millis| Quantity::Text(format!("{millis}ms"))),
@@ -173,7 +180,8 @@ pub(crate) fn options_into_keys(options: &UpdateOptions) -> UpdateKeys {
             UTC => it.pattern.clone(),
             zone => format!("{TIME_ZONE}{zone} {}", it.pattern),
         }),
-    }
+        ..update.unwrap_or_default()
+    })
 }
 
 #[cfg(test)]
@@ -182,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stages_and_pulls_survive_a_client_that_does_not_know_them() {
+    fn stages_and_pulls_round_trip_as_keys() {
         let job = |update: serde_json::Value| {
             let keys = serde_json::json!({
                 "image": "a", "project": "p", "name": "a", "restart": "always", "on": "each-node", "update": update,
@@ -199,7 +207,8 @@ mod tests {
             (2, 2, Some(90_000))
         );
         let shown = serde_json::to_value(crate::request_from_spec(&spec)).unwrap();
-        assert_eq!(shown["update"], serde_json::json!({}));
+        assert_eq!(shown["update"]["canary"], 2);
+        assert_eq!(shown.get("constraints"), None);
         assert_eq!(
             crate::spec_from_request(serde_json::from_value(shown).unwrap()).unwrap(),
             spec
@@ -232,6 +241,7 @@ mod tests {
             watch: Some("1000ms".into()),
             within: None,
             on_failure: Some(UpdateFailure::Pause),
+            ..UpdateRequest::default()
         };
         let converted = from_request(Some(update.clone())).unwrap().unwrap();
         assert_eq!(into_request(&converted), update);

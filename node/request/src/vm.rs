@@ -1,10 +1,10 @@
 //! The part of a request that is for virtual machines only.
 
-use starling_api::{ApiError, Quantity, VmRequest};
+use starling_api::{ApiError, JobRequest, Quantity, VmRequest};
 use starling_spec::Vm;
 use starling_spec::vm::DEFAULT_VM_MEMORY;
 
-use crate::{SharedFields, parse};
+use crate::parse;
 
 /// Converts the `vm` table of a request, if there is one. `memory` is the guest memory in bytes.
 pub(crate) fn from_request(
@@ -37,7 +37,7 @@ pub(crate) fn from_request(
 }
 
 /// Returns the `vm` table for `vm`, and sets the memory and the ports in `shared`.
-pub(crate) fn into_request(vm: &Vm, shared: &mut SharedFields) -> VmRequest {
+pub(crate) fn put_vm(vm: &Vm, job: &mut JobRequest) {
     let Vm {
         disk,
         kernel,
@@ -48,22 +48,21 @@ pub(crate) fn into_request(vm: &Vm, shared: &mut SharedFields) -> VmRequest {
         memory,
         ports,
     } = vm.clone();
-    shared.memory = (memory != DEFAULT_VM_MEMORY).then(|| Quantity::Text(memory.to_string()));
-    shared.ports = ports.iter().map(ToString::to_string).collect();
-    VmRequest {
+    job.memory = (memory != DEFAULT_VM_MEMORY).then(|| Quantity::Text(memory.to_string()));
+    job.ports = ports.iter().map(ToString::to_string).collect();
+    job.vm = Some(VmRequest {
         disk,
         kernel,
         initrd,
         append,
         user_data,
         vcpus,
-    }
+    });
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use starling_api::JobRequest;
     use starling_spec::vm::{DEFAULT_VM_GRACE_MS, VM_OVERHEAD};
 
     use super::super::{request_from_spec, spec_from_request};

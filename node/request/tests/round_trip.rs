@@ -54,6 +54,7 @@ ports | c | [["0:#"]]
 publish | p | ["app#.example.com"] | {"expose": ["auto"]}
 proxy_protocol | pcv | [[#]]
 ports | cv | [["90#:80"], ["8080:80", "127.0.0.1:#:53/udp"]]
+address | p | ["192.168.1.#", ["192.168.1.#", "FD00:0::#"]] | {"restart": "always"}
 publish | pcv | [["app#.example.com/api=80"]]
 routes | pcv | [[{"publish": "other#.example.com/admin=80"}]]
 health.test | pc | [["CMD", "check#"], ["CMD-SHELL", "true"]]
@@ -256,7 +257,12 @@ fn check_field(request: &Value, field: &Field) {
         let text = starling_jobfile::export::job_file(request_from_spec(spec)).unwrap();
         let mut file = starling_jobfile::job_file::parse("job.toml", &text).unwrap();
         let exported = spec_from_request(file.jobs.remove(0));
-        assert_eq!(exported.as_ref(), Ok(spec), "{text}");
+        // A file has the addresses in a key of their own, so they follow the constraints.
+        let mut expected = spec.clone();
+        expected
+            .constraints
+            .sort_by_key(|constraint| constraint.key == starling_placement::subnet::ADDRESS_KEY);
+        assert_eq!(exported, Ok(expected), "{text}");
         for (other, other_spec) in valid[..index].iter().filter(|(other, _)| other != one) {
             assert_ne!(spec, other_spec, "{one} and {other}");
             assert_ne!(compared(spec), compared(other_spec), "{one} and {other}");

@@ -2,11 +2,12 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -62,10 +63,6 @@ impl Remote {
     }
 }
 
-fn lock(remote: &Mutex<Remote>) -> MutexGuard<'_, Remote> {
-    remote.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Client {
     /// Creates a client that uses TLS, accepts only the nodes of `credential`, and fails over between them. With
     /// `address`, it connects only there.
@@ -99,7 +96,6 @@ impl Client {
 
     /// Returns the HTTPS address and the token of a link that signs one browser in as this client's user, within five
     /// minutes. The client must use TLS.
-    #[doc(hidden)]
     pub async fn sign_in_link(&self) -> Result<PageView, ClientError> {
         let request = SignIn {
             link: true,
@@ -107,7 +103,7 @@ impl Client {
         };
         let SignedIn { token, .. } = self.post("/v1/sessions", Some(&request)).await?;
         // Only the node that responded accepts the token.
-        let address = self.remote.as_ref().and_then(|it| lock(it).last.clone());
+        let address = self.remote.as_ref().and_then(|it| it.lock().last.clone());
         let address = address.ok_or_else(|| self.broken("a link needs a connection over TLS"))?;
         Ok(PageView { address, token })
     }
@@ -118,7 +114,7 @@ impl Client {
         let Some(remote) = &self.remote else {
             return self.clone();
         };
-        let remote = lock(remote);
+        let remote = remote.lock();
         let mut credential = remote.credential.clone();
         let others = credential.nodes().iter().filter(|it| it.id != node);
         credential.update_nodes(&others.cloned().collect::<Vec<_>>());
@@ -128,7 +124,7 @@ impl Client {
     /// Connects to the first node that accepts the credential.
     pub(super) async fn dial_any(&self, remote: &Mutex<Remote>) -> Result<Link, ClientError> {
         let (credential, addresses, is_sticky) = {
-            let remote = lock(remote);
+            let remote = remote.lock();
             let is_sticky = remote.last.is_some();
             (remote.credential.clone(), remote.addresses(), is_sticky)
         };
@@ -189,7 +185,7 @@ impl Client {
                 return Err(self.broken("the node is no longer an admin node"));
             }
         }
-        let mut remote = lock(remote);
+        let mut remote = remote.lock();
         remote.last = Some(address.to_owned());
         remote.credential.update_nodes(&current);
         remote.credential.add_address(&node, address);

@@ -5,7 +5,6 @@ use crate::{Client, ClientError};
 
 impl Client {
     /// Returns the state that determines how the cluster schedules.
-    #[doc(hidden)]
     pub async fn snapshot(&self) -> Result<Snapshot, ClientError> {
         self.get("/v1/snapshot").await
     }

@@ -80,7 +80,6 @@ pub struct FileEntry {
 /// A file of an inline directory. Without `text` or `base64` it is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct InlineFile {
     /// File content. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -11,7 +11,6 @@ use crate::ContentRef;
     untagged,
     expecting = "expected a path, or a table with the `hash` and `size` of uploaded content"
 )]
-#[non_exhaustive]
 pub enum ItemSource {
     /// A path or glob pattern on the client's machine, relative to the job file.
     Path(String),

@@ -9,7 +9,6 @@ use utoipa::ToSchema;
 /// `forward_auth`, `strip_prefix`, `request_headers`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RouteRequest {
     /// `HOST=PORT` or `HOST/PATH=PORT`, as in the job's `publish`. `HOST` may also be `*.DOMAIN`, which matches one
     /// label, or `*`, which matches every host. Required.
@@ -56,7 +55,6 @@ impl RouteRequest {
 /// How the path of a route is compared with that of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum PathMatch {
     /// The path and everything below it: `/api` matches `/api/v1`, but not `/apis`.
     Prefix,
@@ -69,7 +67,6 @@ pub enum PathMatch {
 /// The protocol between the ingress and a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum RouteProtocol {
     /// HTTP/1.1.
     Http,
@@ -82,7 +79,6 @@ pub enum RouteProtocol {
 /// HTTP basic authentication.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct BasicAuthRequest {
     /// `USER:HASH` entries as `htpasswd -nB USER` prints them, with bcrypt, MD5 or SHA-1 hashes. Required.
     pub users: Vec<String>,
@@ -100,7 +96,6 @@ pub struct BasicAuthRequest {
 /// Authorization by another server, such as Authelia or Authentik.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ForwardAuthRequest {
     /// URL that receives a GET request for each request. A 2xx status admits the request; any other response goes to
     /// the client. The host may be a service name. Required.

@@ -16,13 +16,11 @@ use utoipa::openapi::schema::{ObjectBuilder, OneOfBuilder as OneOf, Schema, Type
 
 use crate::On;
 use crate::quantity::AUTO;
-use crate::update_keys::UpdateTable;
 use crate::{ApiError, JobRequest, MetricRequest, Quantity, clipped};
 
 /// A performance target. Exactly one of `p95`, `rate`, `finish` and `backlog` is required.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, expecting = "a table such as { p95 = \"200ms\" }")]
-#[non_exhaustive]
 pub struct TargetRequest {
     /// Services only. Time within which 95% of the requests through the ingress are answered, in seconds or with a unit
     /// (`200ms`). Requires `publish` or `by_name`.
@@ -67,7 +65,6 @@ pub struct TargetRequest {
 
 impl TargetRequest {
     /// Sets a key from text. A route is added to the others, and a command runs in a shell.
-    #[doc(hidden)]
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), ApiError> {
         let invalid = || invalid_target(&format!("{key}={value}"));
         match key {
@@ -121,7 +118,6 @@ impl FromStr for TargetRequest {
 
 /// The value of the key `count`: a number of tasks, or a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TaskCount {
     /// The number, or the start of the range.
     pub min: u32,
@@ -301,23 +297,19 @@ impl<'de> Deserialize<'de> for JobRequest {
                     map,
                     count,
                     progress,
-                    addresses: Vec::new(),
-                    update: None,
+
                     on: None,
                 };
                 let mut request = JobRequest::deserialize(MapAccessDeserializer::new(&mut keys))?;
                 if let Some(count) = keys.count {
                     (request.count, request.max_count) = (count.min, count.max);
                 }
-                keys.addresses.iter().for_each(|it| request.add_address(it));
                 match keys.on {
                     Some(On::Nodes(nodes)) => request.on = Some(nodes),
-                    Some(On::Node(name)) => request.constraints.push(format!("name={name}")),
+                    Some(On::Node(name)) => request.add_constraints([format!("name={name}")]),
                     None => {}
                 }
-                if let Some(update) = keys.update {
-                    update.apply(&mut request);
-                }
+
                 if let Some(progress) = keys.progress {
                     progress.apply(&mut request)?;
                 }
@@ -329,19 +321,13 @@ impl<'de> Deserialize<'de> for JobRequest {
     }
 }
 
-/// A job's table without `count`, `progress`, `address`, `update` and `on`, whose values it stores.
+/// A job's table without `count`, `progress` and `on`, whose values it stores.
 struct OtherKeys<M> {
     map: M,
     count: Option<TaskCount>,
     progress: Option<ProgressRequest>,
-    addresses: Vec<String>,
-    update: Option<UpdateTable>,
     on: Option<On>,
 }
-
-#[derive(Deserialize)]
-#[serde(transparent)]
-struct Addresses(#[serde(deserialize_with = "super::one_or_more")] Vec<String>);
 
 /// Reads a key. The inner seed runs inside the format's call, so that the error for an unknown key has its position.
 struct KeySeed<K>(K);
@@ -349,8 +335,6 @@ struct KeySeed<K>(K);
 enum Key<K, V> {
     Count(K),
     Progress(K),
-    Address(K),
-    Update(K),
     On(K),
     Other(V),
 }
@@ -362,8 +346,6 @@ impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for KeySeed<K> {
         match String::deserialize(deserializer)?.as_str() {
             "count" => Ok(Key::Count(self.0)),
             "progress" => Ok(Key::Progress(self.0)),
-            "address" => Ok(Key::Address(self.0)),
-            "update" => Ok(Key::Update(self.0)),
             "on" => Ok(Key::On(self.0)),
             key => (self.0.deserialize(StrDeserializer::new(key))).map(Key::Other),
         }
@@ -384,12 +366,6 @@ impl<'de, M: MapAccess<'de>> MapAccess<'de> for OtherKeys<M> {
                 }
                 Some(Key::Progress(unused)) => {
                     (seed, self.progress) = (unused, self.map.next_value()?);
-                }
-                Some(Key::Address(unused)) => {
-                    (seed, Addresses(self.addresses)) = (unused, self.map.next_value()?);
-                }
-                Some(Key::Update(unused)) => {
-                    (seed, self.update) = (unused, self.map.next_value()?);
                 }
                 Some(Key::On(unused)) => {
                     (seed, self.on) = (unused, self.map.next_value()?);

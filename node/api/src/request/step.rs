@@ -12,7 +12,6 @@ use crate::{PullPolicy, Quantity, ReadyRequest, RuntimeRequest};
 /// job is a container, and a step of a process job is a process.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct StepRequest {
     /// Name of the step in logs and errors: at most 63 letters, digits, `-`, `_` and `.`, unique in the job. Required.
     pub name: String,

@@ -38,7 +38,6 @@ pub(super) fn ready(ready: &ReadyRequest) -> String {
 
 pub(super) fn update(spec: &JobRequest) -> String {
     let update: UpdateRequest = spec.update.clone().unwrap_or_default();
-    let keys = spec.clone().take_update_keys().unwrap_or_default();
     let order = update.order.map(|order| match order {
         UpdateOrder::StartFirst => "start first",
         UpdateOrder::StopFirst => "stop first",
@@ -53,15 +52,16 @@ pub(super) fn update(spec: &JobRequest) -> String {
         span("watch", update.watch.as_ref()),
         span("ready within", update.within.as_ref()),
         on_failure.map(str::to_owned),
-        keys.canary.map(|tasks| format!("canary {tasks}")),
-        (!keys.waves.is_empty()).then(|| format!("waves {}", keys.waves.join(" then "))),
+        update.canary.map(|tasks| format!("canary {tasks}")),
+        (!update.waves.is_empty()).then(|| format!("waves {}", update.waves.join(" then "))),
         span(
             "promote after",
-            keys.promote
+            update
+                .promote
                 .as_ref()
                 .filter(|it| it.to_string() != "manual"),
         ),
-        keys.pull.map(|cron| format!("pull at `{cron}`")),
+        update.pull.map(|cron| format!("pull at `{cron}`")),
     ])
 }
 

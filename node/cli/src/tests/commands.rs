@@ -25,7 +25,7 @@ async fn daemon(backend: FakeBackend) -> (tempfile::TempDir, Arc<FakeBackend>) {
     };
     let listeners = Listeners::open(&config).await.unwrap();
     let backend = Arc::new(backend);
-    tokio::spawn(listeners.serve(Arc::clone(&backend), CancellationToken::new()));
+    tokio::spawn(listeners.serve(backend.clone(), CancellationToken::new()));
     (data_dir, backend)
 }
 
@@ -80,7 +80,7 @@ async fn commands_call_the_daemon() {
     ] {
         assert_eq!(run(&data_dir, line).await, Ok(ExitCode::SUCCESS), "{line}");
     }
-    let submitted = backend.submitted.lock().unwrap().clone();
+    let submitted = backend.submitted.lock().clone();
     assert_eq!((submitted[0].count, submitted[0].cpu_limit), (3, Some(500)));
     for (line, code) in [
         ("ps zzz", 1),
@@ -108,7 +108,7 @@ async fn apply_reads_a_job_file() {
     let line = format!("apply -f {}", file.display());
     std::fs::write(&file, "command = ['true']\ncount = 5\n").unwrap();
     assert_eq!(run(&data_dir, &line).await, Ok(ExitCode::SUCCESS));
-    assert_eq!(backend.submitted.lock().unwrap()[0].count, 5);
+    assert_eq!(backend.submitted.lock()[0].count, 5);
     for text in [
         "command = ['true']\ncuont = 5\n",
         "command = ['x']\ncpu = 0\n",
@@ -119,7 +119,7 @@ async fn apply_reads_a_job_file() {
     }
     std::fs::write(&file, "command = ['true']\nmemory = '900TiB'\n").unwrap();
     assert_eq!(run(&data_dir, &line).await, Err(1));
-    assert_eq!(backend.submitted.lock().unwrap().len(), 1);
+    assert_eq!(backend.submitted.lock().len(), 1);
 }
 
 #[tokio::test]

@@ -182,10 +182,13 @@ fn nodes_as_a_table() {
     ];
     let links = links.map(|(at, route, rtt_ms)| {
         nodes[at].id.push_str(&at.to_string());
-        let mut link = LinkView::default();
-        (link.node, link.route, link.rtt_ms) = (nodes[at].reference(), route, rtt_ms);
-        link.via = (route == LinkRoute::Relayed).then(|| nodes[0].reference());
-        link
+        LinkView {
+            node: nodes[at].reference(),
+            route,
+            rtt_ms,
+            via: (route == LinkRoute::Relayed).then(|| nodes[0].reference()),
+            ..LinkView::default()
+        }
     });
     let table = nodes::nodes_table(&nodes, &links, &[], PLAIN);
     let expected = "\

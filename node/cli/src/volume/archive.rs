@@ -134,9 +134,10 @@ async fn save(
         NamedTempFile::new_in(directory).and_then(|file| partial.insert(file).reopen())
     };
     let mut file = file.map_err(failed)?;
-    let mut request = ExportVolume::default();
-    request.node.clone_from(&args.node);
-    request.kind = args.kind.map(Into::into);
+    let request = ExportVolume {
+        node: args.node.clone(),
+        kind: args.kind.map(Into::into),
+    };
     // The daemon keeps the archive while this stream is open.
     let mut progress = client.export_volume(&args.name, &request).await?;
     let archive = follow(&mut progress, bar).await?;
@@ -224,10 +225,12 @@ async fn load(
         .to_owned();
     let packed = detached(move || pack(&path)).await?;
     let packed = packed.map_err(|error| CliError::Usage(error.to_string()))?;
-    let mut request = ImportVolume::default();
-    request.content = packed.name().to_string();
-    request.node.clone_from(&args.node);
-    (request.kind, request.force) = (args.kind.map(Into::into), args.force);
+    let request = ImportVolume {
+        content: packed.name().to_string(),
+        node: args.node.clone(),
+        kind: args.kind.map(Into::into),
+        force: args.force,
+    };
     show(bar, "uploading", 0, packed.list.size());
     files::upload(client, Arc::new(packed), |bytes| bar.inc(bytes)).await?;
     follow(&mut client.import_volume(&args.name, &request).await?, bar).await

@@ -1,7 +1,7 @@
 //! Finds the node that has the output of a task's attempt. An owner stores only a task's current placement, so earlier
 //! attempts are found by asking the nodes which output they have.
 
-use starling_api::{ApiError, NodeRef, TaskView, codes};
+use starling_api::{ApiError, NodeRef, TaskView};
 use starling_gossip::MemberState;
 use starling_http::TaskRef;
 use starling_peer::attempts::{Source, Survey, search_bound};
@@ -59,9 +59,6 @@ impl Cluster {
         for (node, answer) in futures::future::join_all(asked).await {
             match answer {
                 Ok(stored) => survey.add(&node, stored),
-                Err(error) if error.code == codes::BAD_REQUEST => {
-                    survey.unanswered.push((node, "runs an older version"));
-                }
                 Err(_) => survey.unanswered.push((node, "did not respond")),
             }
         }

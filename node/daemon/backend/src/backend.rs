@@ -1,27 +1,23 @@
 //! The HTTP server's backend. Any node serves requests for the whole cluster.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::future::BoxFuture;
 use starling_api::{
     AllocationsView, Answer, ApiError, ArchiveProgress, Change, Changed, ClassView, CopyVolume,
     Drain, EstimateView, Event, ExecInput, ExecOutput, ExecRequest, ExportVolume, FaultRequest,
-    FaultView, FaultsView, Health, ImageStatus, ImbalanceView, ImportVolume, InterferenceView,
-    ItemStream, JobDetail, JobSummary, LinkView, LogChunk, LogEntry, LogOptions, NodeRef, NodeView,
-    OfferAnswered, OfferQuery, Offers, PartitionView, PerformanceView, ProjectList, RemoveSecret,
-    Renewed, ResidentsView, ResultsView, Retried, SecretStored, SecretView, ServiceView,
-    SetProject, SetSecret, Stopped, Submitted, TaskLog, TaskResults, TokenView, TraefikView,
-    Triggered, TrustChange, TrustChanged, TrustView, VolumeDetail, VolumeList, VolumeProgress,
-    VolumeView, WhyView, codes,
+    FaultView, FaultsView, Health, ImageStatus, ImbalanceView, ImportVolume, ItemStream, JobDetail,
+    JobSummary, LinkView, LogChunk, LogEntry, LogOptions, NodeRef, NodeView, OfferAnswered,
+    OfferQuery, Offers, PartitionView, PerformanceView, ProjectList, RemoveSecret, Renewed,
+    ResidentsView, ResultsView, Retried, SecretStored, SecretView, ServiceView, SetProject,
+    SetSecret, Stopped, Submitted, TaskResults, TokenView, TraefikView, Triggered, TrustChange,
+    TrustChanged, TrustView, VolumeDetail, VolumeList, VolumeProgress, VolumeView, WhyView, codes,
 };
 use starling_content::{Part, Store};
 use starling_engine::declared::Edit;
 use starling_http::backend::OfferAnswer;
-use starling_http::backend::certificates::Certificates;
-use starling_http::backend::problems::Problems;
-use starling_http::backend::projects::Projects;
 use starling_http::{Backend, JobRef, Listeners, LogsOf, StopTarget, TaskRef, VolumeChange};
 use starling_peer::batch::BatchRequest;
 use starling_peer::call;
@@ -30,7 +26,6 @@ use starling_views::merge_jobs::merge_jobs_by_owner;
 use starling_views::partitions::partitions;
 use starling_views::{classes, runs, views, volumes};
 use starling_wire::{JobSpec, NodeId};
-use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
 
 use super::Cluster;
@@ -38,7 +33,7 @@ use super::gather::{Gather, retained_events};
 use super::job_logs::{parse, unreachable};
 
 impl Cluster {
-    /// Serves the HTTP API. A caller of the generic [`Listeners::serve_users`] would compile this package again.
+    /// Serves the HTTP API.
     pub fn serve_api(
         self,
         mut listeners: Listeners,
@@ -50,6 +45,7 @@ impl Cluster {
     }
 }
 
+#[async_trait]
 impl Backend for Cluster {
     async fn submit(&self, mut spec: JobSpec) -> Result<Submitted, ApiError> {
         self.local.secrets.pin(&mut spec).await?;
@@ -209,12 +205,7 @@ impl Backend for Cluster {
         stream.map_err(|error| unreachable(&host, error))
     }
 
-    async fn job_logs(&self, job: JobRef, wanted: LogsOf) -> Result<ItemStream<TaskLog>, ApiError> {
-        let entries = self.job_output(&job, wanted, LogOptions::default()).await?;
-        Ok(Box::pin(entries.map(|entry| entry.map(|entry| entry.log))))
-    }
-
-    async fn job_logs_with(
+    async fn job_logs(
         &self,
         job: JobRef,
         wanted: LogsOf,
@@ -324,11 +315,6 @@ impl Backend for Cluster {
         self.rebalance_services(job).await
     }
 
-    async fn interference(&self) -> Result<Answer<InterferenceView>, ApiError> {
-        let pairs = self.class_pairs().await?.items.into_iter();
-        Ok(Answer::complete(pairs.map(|pair| pair.estimate).collect()))
-    }
-
     async fn class_pairs(&self) -> Result<Answer<starling_api::PairView>, ApiError> {
         self.local
             .read(classes::interference)
@@ -425,6 +411,10 @@ impl Backend for Cluster {
         self.restart_one_task(&task).await
     }
 
+    async fn remove_job(&self, job: JobRef) -> Result<JobSummary, ApiError> {
+        self.remove_finished(&job).await
+    }
+
     async fn events(&self, follow: bool, new_only: bool) -> Result<ItemStream<Event>, ApiError> {
         match follow {
             true => Gather::follow(self.clone(), new_only, 0).await,
@@ -482,30 +472,6 @@ impl Backend for Cluster {
         self.contents.read_part(node, part).await
     }
 
-    fn fleet(&self) -> Option<&dyn starling_http::backend::fleet::Fleet> {
-        Some(self)
-    }
-
-    fn declarations(&self) -> Option<&dyn Projects> {
-        Some(self)
-    }
-
-    fn cluster_backups(&self) -> Option<&dyn starling_http::backend::backups::Backups> {
-        Some(self)
-    }
-
-    fn dns_certificates(&self) -> Option<&dyn Certificates> {
-        Some(self)
-    }
-
-    fn usage_history(&self) -> Option<&dyn starling_http::backend::usage::Usage> {
-        Some(self)
-    }
-
-    fn problems(&self) -> Option<&dyn Problems> {
-        Some(self)
-    }
-
     fn store(&self) -> &Store {
         self.contents.store()
     }
@@ -531,7 +497,7 @@ impl Backend for Cluster {
         self.join_cluster(token).await
     }
 
-    fn health(&self) -> impl Future<Output = Result<Health, ApiError>> + Send {
+    async fn health(&self) -> Result<Health, ApiError> {
         let health = Health {
             status: "ok".to_owned(),
             node: self.me.clone(),
@@ -539,7 +505,7 @@ impl Backend for Cluster {
             cluster: self.membership.cluster_id().to_string(),
         };
         // Reading from the engine proves that the engine is responsive, not only the HTTP server.
-        async move { self.local.read(move |_| health).await }
+        self.local.read(move |_| health).await
     }
 
     async fn make_faults(&self, faults: Vec<FaultRequest>) -> Result<FaultsView, ApiError> {

@@ -9,11 +9,13 @@ mod run;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use starling_api::{
     ApiError, BackupKey, BackupProgress, BackupStatus, BackupView, InitBackup, ItemStream, Problem,
     RestoreBackup, SelectBackup, SetBackup, codes,
@@ -27,7 +29,6 @@ use starling_backup::schedule::{
 };
 use starling_engine::Engine;
 use starling_http::backend::backups::Backups;
-use starling_http::backend::projects::Response;
 use starling_peer::backup::{Confidential, Operation};
 use starling_views::views::node_ref;
 use starling_wire::{NodeId, codec};
@@ -35,9 +36,6 @@ use tokio::sync::Notify;
 
 use crate::{Cluster, NodeService};
 use progress::Progress;
-
-/// The first protocol version with backups.
-const FIRST_PROTOCOL: u32 = 15;
 
 /// This node's part in backups. Clones share their state.
 #[derive(Clone)]
@@ -60,10 +58,6 @@ struct Shared {
     state: Mutex<Option<State>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl BackupService {
     pub fn open(data_dir: &Path, configuration: String) -> Self {
         Self(Arc::new(Shared {
@@ -80,13 +74,13 @@ impl BackupService {
     }
 
     fn journal(&self) -> Journal {
-        lock(&self.0.journal).clone()
+        self.0.journal.lock().clone()
     }
 
     async fn change(&self, change: impl FnOnce(&mut Journal)) {
         let _writing = self.0.writing.lock().await;
         let (before, data_dir) = (self.journal(), Arc::clone(&self.0.data_dir));
-        change(&mut lock(&self.0.journal));
+        change(&mut self.0.journal.lock());
         let after = self.journal();
         if after != before {
             // Fails only when the Tokio runtime shuts down.
@@ -95,7 +89,7 @@ impl BackupService {
     }
 
     pub(crate) fn last_state(&self) -> Option<State> {
-        lock(&self.0.state).clone()
+        self.0.state.lock().clone()
     }
 }
 
@@ -125,7 +119,11 @@ impl NodeService {
             .held_backup_settings()
             .await
             .and_then(|it| decode(&it).ok());
-        let running = lock(&self.backups.0.running)
+        let running = self
+            .backups
+            .0
+            .running
+            .lock()
             .as_ref()
             .map(Progress::current);
         Report {
@@ -147,14 +145,14 @@ impl NodeService {
     }
 }
 
-/// The other live members that support backups.
+/// The other live members whose records have arrived.
 fn peers(engine: &Engine) -> Vec<NodeId> {
     let members = engine
         .gossip()
         .members()
         .filter(|it| it.state.is_live() && it.node != engine.gossip().me());
     members
-        .filter(|it| it.fixed.is_some_and(|it| it.protocol >= FIRST_PROTOCOL))
+        .filter(|it| it.fixed.is_some())
         .map(|it| it.node)
         .collect()
 }
@@ -199,7 +197,7 @@ impl Cluster {
     async fn settle(&self, reports: &[(NodeId, Report)]) -> Option<State> {
         let (state, me) = (State::of(reports, self.local.date_ms()), self.net.node());
         let is_holder = reports.iter().any(|it| it.0 == me && it.1.plan.is_some());
-        *lock(&self.local.backups.0.state) = state.clone().filter(|_| is_holder);
+        *self.local.backups.0.state.lock() = state.clone().filter(|_| is_holder);
         let target = match &state {
             Some(state) if is_holder => {
                 self.local.learn_record(state.record.clone()).await;
@@ -337,7 +335,7 @@ impl Cluster {
             .secrets
             .store_backup_settings(codec::encode(&settings))
             .await?;
-        Backups::status(self).await
+        self.backup_status().await
     }
 
     /// Starts the scheduled runs while this node is the scheduler. Never returns.
@@ -346,7 +344,7 @@ impl Cluster {
             loop {
                 tokio::time::sleep(interval).await;
                 if self.local.secrets.held_backup_settings().await.is_none() {
-                    *lock(&self.local.backups.0.state) = None;
+                    *self.local.backups.0.state.lock() = None;
                 } else if let Some((state, started_ms)) = self.due_backup().await
                     && let Err(error) = async { self.complete_on(self.runner(&state).await?, Operation::Run).await }.await
                     // Otherwise the runner has recorded the result, or is still at work.
@@ -377,120 +375,117 @@ impl Cluster {
     }
 }
 
+#[async_trait]
 impl Backups for Cluster {
-    fn init(&self, request: InitBackup) -> Response<'_, BackupKey> {
-        Box::pin(async move {
-            let old = self.stored_settings().await?;
-            if let Some(old) = old.as_ref().filter(|_| !request.force) {
-                let remedy = "use `starling backup set`, or --force for another repository or a new key; if the shell has just emptied your key file, you need a new key";
-                return Err(ApiError::invalid(
-                    "force",
-                    format!("backups already go to {}", old.plan.repository),
-                    remedy,
-                ));
-            }
-            let same = old
-                .as_ref()
-                .filter(|it| it.access.repository == request.repository)
-                .cloned();
-            let access = same.as_ref().map_or_else(
-                || Access::new(request.repository),
-                |it| Ok(it.access.clone()),
-            )?;
-            let mut plan = same.as_ref().map_or_else(
-                || self.new_plan(&access, Policy::default()),
-                |it| it.plan.clone(),
-            );
-            plan.changed_ms = old.map_or(0, |it| it.plan.changed_ms);
-            let (seed, sealing) = key::generate()?;
-            let settings = self
-                .changed_settings(
-                    Settings {
-                        plan,
-                        access,
-                        recipient: sealing.public(),
-                    },
-                    request.settings,
-                )
-                .await?;
-            let (text, mut created) = (Confidential(settings.access.text()), BackupKey::default());
-            self.complete_on(
-                settings.plan.node,
-                if same.is_some() {
-                    Operation::Probe(text)
-                } else {
-                    Operation::Create(text)
+    async fn init_backups(&self, request: InitBackup) -> Result<BackupKey, ApiError> {
+        let old = self.stored_settings().await?;
+        if let Some(old) = old.as_ref().filter(|_| !request.force) {
+            let remedy = "use `starling backup set`, or --force for another repository or a new key; if the shell has just emptied your key file, you need a new key";
+            return Err(ApiError::invalid(
+                "force",
+                format!("backups already go to {}", old.plan.repository),
+                remedy,
+            ));
+        }
+        let same = old
+            .as_ref()
+            .filter(|it| it.access.repository == request.repository)
+            .cloned();
+        let access = same.as_ref().map_or_else(
+            || Access::new(request.repository),
+            |it| Ok(it.access.clone()),
+        )?;
+        let mut plan = same.as_ref().map_or_else(
+            || self.new_plan(&access, Policy::default()),
+            |it| it.plan.clone(),
+        );
+        plan.changed_ms = old.map_or(0, |it| it.plan.changed_ms);
+        let (seed, sealing) = key::generate()?;
+        let settings = self
+            .changed_settings(
+                Settings {
+                    plan,
+                    access,
+                    recipient: sealing.public(),
                 },
+                request.settings,
             )
             .await?;
-            created.key = key::file(&settings.access, &seed);
-            created.status = self.store_settings(settings).await?;
-            Ok(created)
+        let text = Confidential(settings.access.text());
+        self.complete_on(
+            settings.plan.node,
+            if same.is_some() {
+                Operation::Probe(text)
+            } else {
+                Operation::Create(text)
+            },
+        )
+        .await?;
+        Ok(BackupKey {
+            key: key::file(&settings.access, &seed),
+            status: self.store_settings(settings).await?,
         })
     }
 
-    fn set(&self, request: SetBackup) -> Response<'_, BackupStatus> {
-        Box::pin(async move {
-            let (needs_probe, pauses) = (
-                request.node.is_some() || request.variables.is_some(),
-                request.paused == Some(true),
-            );
-            let settings = self
-                .changed_settings(
-                    self.stored_settings().await?.ok_or_else(not_set_up)?,
-                    request,
-                )
-                .await?;
-            if needs_probe {
-                self.complete_on(
-                    settings.plan.node,
-                    Operation::Probe(Confidential(settings.access.text())),
-                )
-                .await?;
-            }
-            let mut status = self.store_settings(settings).await?;
-            if pauses && status.running.take().is_some() {
-                self.on_runner(Operation::Cancel).await?.count().await;
-            }
-            Ok(status)
-        })
+    async fn set_backups(&self, request: SetBackup) -> Result<BackupStatus, ApiError> {
+        let (needs_probe, pauses) = (
+            request.node.is_some() || request.variables.is_some(),
+            request.paused == Some(true),
+        );
+        let settings = self
+            .changed_settings(
+                self.stored_settings().await?.ok_or_else(not_set_up)?,
+                request,
+            )
+            .await?;
+        if needs_probe {
+            self.complete_on(
+                settings.plan.node,
+                Operation::Probe(Confidential(settings.access.text())),
+            )
+            .await?;
+        }
+        let mut status = self.store_settings(settings).await?;
+        if pauses && status.running.take().is_some() {
+            self.on_runner(Operation::Cancel).await?.count().await;
+        }
+        Ok(status)
     }
 
-    fn status(&self) -> Response<'_, BackupStatus> {
-        Box::pin(async {
-            let (state, mut status) = (
-                self.backup_state().await?.ok_or_else(not_set_up)?,
-                BackupStatus::default(),
-            );
-            status.node = self
+    async fn backup_status(&self) -> Result<BackupStatus, ApiError> {
+        let state = self.backup_state().await?.ok_or_else(not_set_up)?;
+        Ok(BackupStatus {
+            node: self
                 .node_label(state.runner.unwrap_or(state.plan.node))
-                .await;
-            (status.next_at_ms, status.problem) =
-                (state.next_ms(), state.problem(self.local.date_ms()));
-            (status.complete_at_ms, status.running) = (state.record.complete_ms, state.running);
-            (status.repository, status.paused) = (state.plan.repository, state.plan.is_paused);
-            Policy {
-                schedule: status.schedule,
-                time_zone: status.time_zone,
-                keep: status.keep,
-            } = state.plan.policy;
-            Ok(status)
+                .await,
+            next_at_ms: state.next_ms(),
+            problem: state.problem(self.local.date_ms()),
+            complete_at_ms: state.record.complete_ms,
+            running: state.running,
+            repository: state.plan.repository,
+            paused: state.plan.is_paused,
+            schedule: state.plan.policy.schedule,
+            time_zone: state.plan.policy.time_zone,
+            keep: state.plan.policy.keep,
         })
     }
 
-    fn list(&self) -> Response<'_, ItemStream<BackupProgress>> {
-        Box::pin(self.on_runner(Operation::List))
+    async fn list_backups(&self) -> Result<ItemStream<BackupProgress>, ApiError> {
+        self.on_runner(Operation::List).await
     }
 
-    fn run(&self) -> Response<'_, ItemStream<BackupProgress>> {
-        Box::pin(self.on_runner(Operation::Run))
+    async fn start_backup(&self) -> Result<ItemStream<BackupProgress>, ApiError> {
+        self.on_runner(Operation::Run).await
     }
 
-    fn verify(&self, request: SelectBackup) -> Response<'_, ItemStream<BackupProgress>> {
-        Box::pin(self.on_runner(Operation::Verify(request)))
+    async fn start_verification(
+        &self,
+        request: SelectBackup,
+    ) -> Result<ItemStream<BackupProgress>, ApiError> {
+        self.on_runner(Operation::Verify(request)).await
     }
 
-    fn restore(&self, request: RestoreBackup, author: String) -> ItemStream<BackupProgress> {
+    fn start_restore(&self, request: RestoreBackup, author: String) -> ItemStream<BackupProgress> {
         let cluster = self.clone();
         progress::report(move |progress| {
             Box::pin(async move { cluster.restore_backup(request, author, progress).await })

@@ -169,7 +169,6 @@ impl Cluster {
         let request = match answer {
             OfferAnswer::Launch(launch) => BatchRequest::Launch(offer, launch),
             OfferAnswer::Decline(avoid) => BatchRequest::Decline(offer, avoid),
-            _ => return Err(ApiError::internal("unknown answer to an offer")),
         };
         let (job, _) = self.change_batch(&task.job, request).await?;
         Ok(OfferAnswered::new(TaskId { job, index }.to_string()))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use starling_api::{ApiError, DeclaredProject, DeclaredState, RevisionView, SetProject, codes};
 use starling_content::Hold;
@@ -11,7 +12,7 @@ use starling_engine::declared::{
 };
 use starling_engine::{Engine, Step};
 use starling_http::backend::projects::{
-    HostReservation, ProjectChange, ProjectHost, Projects, Proposal, Response, about_job,
+    HostReservation, ProjectChange, ProjectHost, Projects, Proposal, about_job,
 };
 use starling_placement::Amounts;
 use starling_placement::fairness::DEFAULT_WEIGHT;
@@ -62,38 +63,38 @@ fn view_after(engine: &Engine, project: &str, specs: &[JobSpec]) -> DeclaredProj
     view
 }
 
+#[async_trait]
 impl Projects for Cluster {
-    fn declared(&self, project: String) -> Response<'_, DeclaredProject> {
-        Box::pin(
-            self.local
-                .read(move |engine| views::project(engine, &project)),
-        )
+    async fn declared(&self, project: String) -> Result<DeclaredProject, ApiError> {
+        self.local
+            .read(move |engine| views::project(engine, &project))
+            .await
     }
 
-    fn declare(&self, change: ProjectChange) -> Response<'_, DeclaredProject> {
-        Box::pin(self.apply_change(change))
+    async fn declare(&self, change: ProjectChange) -> Result<DeclaredProject, ApiError> {
+        self.apply_change(change).await
     }
 
-    fn check(&self, proposal: Proposal) -> Response<'_, ()> {
-        Box::pin(self.check_proposal(proposal))
+    async fn check_rollout(&self, proposal: Proposal) -> Result<(), ApiError> {
+        self.check_proposal(proposal).await
     }
 
-    fn stop_project(&self, project: String) -> Response<'_, DeclaredProject> {
-        Box::pin(async move {
-            self.write(Change::Down(project.clone())).await?;
-            self.declared(project).await
-        })
+    async fn stop_project(&self, project: String) -> Result<DeclaredProject, ApiError> {
+        self.write(Change::Down(project.clone())).await?;
+        self.declared(project).await
     }
 
-    fn history(&self, project: String) -> Response<'_, Vec<RevisionView>> {
-        Box::pin(async move {
-            self.local
-                .read(move |engine| views::history(engine, &project))
-                .await?
-        })
+    async fn history(&self, project: String) -> Result<Vec<RevisionView>, ApiError> {
+        self.local
+            .read(move |engine| views::history(engine, &project))
+            .await?
     }
 
-    fn revision(&self, project: String, number: Option<u32>) -> Response<'_, ProjectChange> {
+    async fn revision(
+        &self,
+        project: String,
+        number: Option<u32>,
+    ) -> Result<ProjectChange, ApiError> {
         let change = move |engine: &Engine| {
             let (number, revision) = views::revision(engine, &project, number)?;
             let jobs = revision.services.iter().map(|(hash, _)| {
@@ -118,20 +119,18 @@ impl Projects for Cluster {
                 ..ProjectChange::default()
             })
         };
-        Box::pin(async move { self.local.read(change).await? })
+        self.local.read(change).await?
     }
 
-    fn reserve_hosts(&self, hosts: Vec<ProjectHost>) -> Response<'_, HostReservation> {
-        Box::pin(self.host_reservation(hosts))
+    async fn reserve_hosts(&self, hosts: Vec<ProjectHost>) -> Result<HostReservation, ApiError> {
+        self.host_reservation(hosts).await
     }
 
-    fn fetch_source(&self, source: Digest) -> Response<'_, ()> {
-        Box::pin(async move {
-            self.contents
-                .fetch_declared(source)
-                .await
-                .map_err(|error| ApiError::new(codes::GONE, error.to_string()))
-        })
+    async fn fetch_source(&self, source: Digest) -> Result<(), ApiError> {
+        self.contents
+            .fetch_declared(source)
+            .await
+            .map_err(|error| ApiError::new(codes::GONE, error.to_string()))
     }
 }
 
@@ -175,8 +174,14 @@ impl Cluster {
         } = proposal;
         let mut quotas = BTreeMap::new();
         for (name, quota) in requested {
-            let mut change = SetProject::default();
-            (change.name, change.quota) = (name, quota);
+            let change = SetProject {
+                name,
+                quota,
+                weight: None,
+                clear_quota: false,
+                addresses: None,
+                isolated: false,
+            };
             let (_, quota) = project_settings(&change, (DEFAULT_WEIGHT, &Amounts::default()))?;
             quotas.insert(change.name, quota);
         }

@@ -1,10 +1,11 @@
 //! Exec sessions in this node's tasks, requested here or through another node. Each session emits an event.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use data_encoding::BASE64;
 use futures::stream;
+use parking_lot::Mutex;
 use starling_api::{
     ApiError, Event, EventKind, ExecInput, ExecOutput, ExecRequest, ItemStream, LogChunk,
     LogStream, NodeRef, TerminalSize, codes,
@@ -44,7 +45,7 @@ struct SessionGuard(Sessions, u64);
 
 impl Drop for SessionGuard {
     fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
+        self.0.open.lock().remove(&self.1);
     }
 }
 
@@ -64,13 +65,9 @@ impl Sessions {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, mpsc::Sender<Typed>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Registers a session under a random, unguessable ID.
     fn begin(&self) -> Result<(SessionGuard, mpsc::Receiver<Typed>), ApiError> {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         if open.len() >= MAX_SESSIONS {
             let text = format!("too many exec sessions on this node (maximum {MAX_SESSIONS})");
             return Err(ApiError::new(codes::BUSY, text));
@@ -83,7 +80,7 @@ impl Sessions {
 
     /// Sends input to a session's command.
     pub(crate) async fn send_input(&self, session: u64, input: ExecInput) -> Result<(), ApiError> {
-        let to = self.lock().get(&session).cloned();
+        let to = self.open.lock().get(&session).cloned();
         let exited = || ApiError::new(codes::ALREADY_FINISHED, "the command has exited");
         let to = to.ok_or_else(exited)?;
         if let Some(text) = &input.base64 {

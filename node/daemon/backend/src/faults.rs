@@ -75,8 +75,6 @@ impl Cluster {
         for (name, answer) in join_all(asked).await {
             match answer {
                 Ok(views) => items.extend(views),
-                // Older nodes do not support faults.
-                Err(error) if error.code == codes::BAD_REQUEST => {}
                 Err(_) => silent.push(name),
             }
         }

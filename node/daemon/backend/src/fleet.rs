@@ -6,6 +6,7 @@ mod labels;
 mod registries;
 mod upgrade;
 
+use async_trait::async_trait;
 use futures::future::BoxFuture;
 use starling_api::fleet::{
     FollowRequest, FollowView, ImageCheck, LabelChange, NodeLabels, UpgradeRequest, UpgradeView,
@@ -15,7 +16,6 @@ use starling_engine::Engine;
 use starling_engine::declared::Progress;
 use starling_http::JobRef;
 use starling_http::backend::fleet::{Delegate, Fleet, ProjectFilter, Tickets};
-use starling_http::backend::projects::Response;
 use starling_peer::{ImageLookup, PeerRequest, call};
 use starling_views::views::node_ref;
 use starling_wire::{JobId, JobSpec};
@@ -65,75 +65,74 @@ impl NodeService {
     }
 }
 
+#[async_trait]
 impl Fleet for Cluster {
-    fn promote(&self, job: JobRef, all: bool) -> Response<'_, Changed> {
-        Box::pin(async move {
-            match self.find(&job).await? {
-                (job, Owner::Local) => self.local.promote(job, all).await,
-                (job, Owner::Remote(node)) => {
-                    starling_peer::ask(&self.net, node, &Promote(job, all)).await
-                }
+    async fn promote(&self, job: JobRef, all: bool) -> Result<Changed, ApiError> {
+        match self.find(&job).await? {
+            (job, Owner::Local) => self.local.promote(job, all).await,
+            (job, Owner::Remote(node)) => {
+                starling_peer::ask(&self.net, node, &Promote(job, all)).await
             }
-        })
+        }
     }
 
-    fn check_images(&self, projects: ProjectFilter) -> Response<'_, ItemStream<ImageCheck>> {
-        Box::pin(self.check_running(projects))
+    async fn check_images(
+        &self,
+        projects: ProjectFilter,
+    ) -> Result<ItemStream<ImageCheck>, ApiError> {
+        self.check_running(projects).await
     }
 
     fn pull_images(&self, jobs: Vec<JobSpec>) -> ItemStream<ImageCheck> {
         self.pull_for_apply(jobs)
     }
 
-    fn follows(&self) -> Response<'_, Vec<FollowView>> {
-        Box::pin(async {
-            let parts = self.all_findings(false).await?.items.into_iter();
-            let polls = Vec::from_iter(parts.flat_map(|it| it.1.follows));
-            self.local
-                .read(move |engine| follow::views(engine, &polls))
-                .await
-        })
+    async fn follows(&self) -> Result<Vec<FollowView>, ApiError> {
+        let parts = self.all_findings(false).await?.items.into_iter();
+        let polls = Vec::from_iter(parts.flat_map(|it| it.1.follows));
+        self.local
+            .read(move |engine| follow::views(engine, &polls))
+            .await
     }
 
-    fn follow(
+    async fn follow(
         &self,
         project: String,
         request: Option<FollowRequest>,
         user: Delegate,
-    ) -> Response<'_, FollowView> {
-        Box::pin(self.set_follow(project, request, user))
+    ) -> Result<FollowView, ApiError> {
+        self.set_follow(project, request, user).await
     }
 
     fn poll_repositories(&self, tickets: Tickets) -> BoxFuture<'static, ()> {
         Box::pin(self.clone().poll_all(tickets))
     }
 
-    fn label(&self, node: String, change: LabelChange) -> Response<'_, NodeLabels> {
-        Box::pin(async move {
-            let (node, mut view) = (self.member(&node).await?, NodeLabels::default());
-            view.node = self
+    async fn label(&self, node: String, change: LabelChange) -> Result<NodeLabels, ApiError> {
+        let node = self.member(&node).await?;
+        Ok(NodeLabels {
+            node: self
                 .local
                 .read(move |engine| node_ref(engine, &node.unwrap_or_else(|| engine.gossip().me())))
-                .await?;
-            view.labels = self
+                .await?,
+            labels: self
                 .ask(
                     &node.map_or(Owner::Local, Owner::Remote),
                     call::Label(change),
                 )
-                .await?;
-            Ok(view)
+                .await?,
         })
     }
 
-    fn upgrade(&self) -> Response<'_, UpgradeView> {
-        Box::pin(self.upgrade_view())
+    async fn upgrade(&self) -> Result<UpgradeView, ApiError> {
+        self.upgrade_view().await
     }
 
-    fn begin_upgrade(&self, request: UpgradeRequest) -> Response<'_, UpgradeView> {
-        Box::pin(self.sign_upgrade(request))
+    async fn begin_upgrade(&self, request: UpgradeRequest) -> Result<UpgradeView, ApiError> {
+        self.sign_upgrade(request).await
     }
 
-    fn halt_upgrade(&self, reason: String) -> Response<'_, UpgradeView> {
-        Box::pin(self.sign_halt(reason))
+    async fn halt_upgrade(&self, reason: String) -> Result<UpgradeView, ApiError> {
+        self.sign_halt(reason).await
     }
 }

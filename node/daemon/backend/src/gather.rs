@@ -87,8 +87,6 @@ pub(crate) async fn retained_events(
             events.push(event);
         }
     }
-    // Older nodes ignore `since_ms`.
-    events.retain(|event| event.at_ms >= since_ms);
     events.sort_by_key(|event| (event.at_ms, event.seq));
     Ok(Box::pin(stream::iter(events.into_iter().map(Ok))))
 }
@@ -148,12 +146,7 @@ impl Gather {
         for (node, opened) in futures::future::join_all(opened).await {
             // A member that does not respond is retried later.
             if let Ok(stream) = opened {
-                // Older nodes ignore `since_ms`.
-                let is_recent = move |event: &Result<Event, ApiError>| {
-                    let late = event.as_ref().map_or(true, |event| event.at_ms >= since_ms);
-                    std::future::ready(late)
-                };
-                gather.add_stream(node, Box::pin(stream.filter(is_recent)));
+                gather.add_stream(node, stream);
             }
         }
         let events = stream::unfold(gather, |mut gather| async {

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use jiff::Timestamp;
 use starling_api::{ApiError, ImageStatus, JobDetail, PullPolicy};
-use starling_engine::Engine;
 use starling_exec::processors_for;
 use starling_http::JobRef;
 use starling_transfer::Offer;
@@ -17,9 +16,6 @@ use starling_views::images::{from_view, view};
 use starling_wire::{Container, ImageId, JobSpec, Pull, Restart, Step};
 
 use crate::Cluster;
-
-/// The first protocol version with image IDs.
-const FIRST_PROTOCOL: u32 = 7;
 
 /// An image with the requested name on one node.
 #[derive(Clone, Debug)]
@@ -146,14 +142,6 @@ fn recorded_steps(job: &JobDetail) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// Whether a live member's protocol version predates image IDs.
-fn has_older_member(engine: &Engine) -> bool {
-    let members = engine.gossip().members();
-    let live = members.filter(|member| member.state.is_live());
-    live.filter_map(|member| member.fixed)
-        .any(|fixed| fixed.protocol < FIRST_PROTOCOL)
-}
-
 /// The CPU types that can run an image, if no registry is known to have it. A registry may have it for others too.
 fn processors(offers: &[(String, Offer)]) -> Vec<String> {
     let offers = offers.iter().map(|(_, offer)| offer);
@@ -182,23 +170,14 @@ impl Cluster {
         };
         let (found, previous) = (self.contents.find_images(&name), self.previous(spec));
         let ((offers, is_complete), previous) = tokio::join!(found, previous);
-        let records_ids = !self.local.read(has_older_member).await.unwrap_or(true);
         let steps = spec.group.steps.iter_mut();
         let steps = steps.filter(|step| step.container.iter().any(|it| it.image != name));
-        join_all(
-            steps
-                .map(|step| self.resolve_step(step, &spec.project, previous.as_ref(), records_ids)),
-        )
-        .await;
+        join_all(steps.map(|step| self.resolve_step(step, &spec.project, previous.as_ref()))).await;
         let Some(container) = &mut spec.container else {
             return Vec::new();
         };
         if is_complete {
             container.processors = processors(&offers);
-        }
-        // An older host would ignore the IDs, and an older owner would store a stale spec when it updates the job.
-        if !records_ids {
-            return Vec::new();
         }
         if is_recorded(&name, container.pull == Pull::Always) {
             let same = previous
@@ -230,13 +209,7 @@ impl Cluster {
         paths.into_iter().map(warning).collect()
     }
 
-    async fn resolve_step(
-        &self,
-        step: &mut Step,
-        project: &str,
-        previous: Option<&JobDetail>,
-        records_ids: bool,
-    ) {
+    async fn resolve_step(&self, step: &mut Step, project: &str, previous: Option<&JobDetail>) {
         let Some(container) = &mut step.container else {
             return;
         };
@@ -244,7 +217,7 @@ impl Cluster {
         if is_complete {
             container.processors = processors(&offers);
         }
-        if records_ids && is_recorded(&container.image, container.pull == Pull::Always) {
+        if is_recorded(&container.image, container.pull == Pull::Always) {
             let same = previous
                 .filter(|job| recorded_steps(job).any(|it| it == (&step.name, &container.image)));
             let same = same.map(|job| Previous::of(job, &step.name));

@@ -6,9 +6,10 @@
 //! cannot reach each other derive the same job ID from the key.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use starling_api::{ApiError, JobDetail, Submitted, codes};
 use starling_engine::Engine;
 use starling_http::backend::contention::Contention;
@@ -44,7 +45,7 @@ fn in_progress() -> ApiError {
 impl Keys {
     /// Reserves a key. Fails if a submit with the same key is in progress.
     fn begin(&self, key: &str) -> Result<KeyGuard, ApiError> {
-        let mut keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.0.lock();
         if !keys.insert(key.to_owned()) {
             return Err(in_progress());
         }
@@ -57,7 +58,7 @@ impl Keys {
 
 impl Drop for KeyGuard {
     fn drop(&mut self) {
-        let mut keys = self.keys.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.keys.0.lock();
         keys.remove(&self.key);
     }
 }
@@ -65,12 +66,7 @@ impl Drop for KeyGuard {
 impl NodeService {
     /// Like [`Self::job_of_key`], but fails while this node may be about to create that job.
     pub(crate) async fn answer_for_key(&self, key: String) -> Result<Option<JobDetail>, ApiError> {
-        let is_reserved = self
-            .keys
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .contains(&key);
+        let is_reserved = self.keys.0.lock().contains(&key);
         match self.job_of_key(key).await? {
             found if is_reserved && found.as_ref().is_none_or(|it| it.copies == 0) => {
                 Err(in_progress())
@@ -112,7 +108,6 @@ impl Cluster {
     async fn submitted_before(&self, spec: &JobSpec) -> Result<Option<Submitted>, ApiError> {
         let mut known = self.local.job_of_key(spec.key.clone()).await?;
         if known.is_none() {
-            // Older nodes reject the request, but they have no jobs with keys either.
             let request = call::Key(spec.key.clone());
             let others = self.others().await?.into_iter();
             let answers =

@@ -1,7 +1,6 @@
 //! Cluster-wide API requests, which any node can serve. Data that this node lacks is requested from other nodes over
 //! the links that carry gossip.
 
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 

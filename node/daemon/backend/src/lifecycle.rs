@@ -6,7 +6,7 @@ use starling_api::{
     ApiError, Change, Changed, JobDetail, JobState, JobSummary, RestartPolicy, RunsOn, TargetState,
     UpdateState, codes,
 };
-use starling_engine::{Command, CommandError, Engine, Reply};
+use starling_engine::{Command, CommandError, Reply};
 use starling_http::{Backend as _, JobRef, StopTarget, TaskRef};
 use starling_peer::call;
 use starling_request::spec_from_request;
@@ -21,8 +21,6 @@ use super::{Cluster, Owner};
 
 /// Time without progress after which a file of a stopped job counts as gone.
 const FILE_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The first protocol version in which an owner replaces a stopped replica.
-const REPLACES_STOPPED: u32 = 7;
 
 impl NodeService {
     /// Starts a stopped job that this node owns.
@@ -171,19 +169,6 @@ impl Cluster {
         }
         if job.summary.state != JobState::Active || is_scaled_to_zero(&job) {
             return Err(stopped(&name));
-        }
-        if let Owner::Remote(node) = owner {
-            let protocol =
-                move |engine: &Engine| Some(engine.gossip().member(&node)?.fixed?.protocol);
-            if self
-                .local
-                .read(protocol)
-                .await?
-                .is_some_and(|it| it < REPLACES_STOPPED)
-            {
-                let text = format!("the owner of job {name} is too old to restart a single task");
-                return Err(impossible(text, format!("use `starling restart {name}`")));
-            }
         }
         let target = StopTarget::Task(id.to_string().parse()?);
         if self.stop(target).await?.tasks == 0 {

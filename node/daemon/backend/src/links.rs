@@ -25,15 +25,17 @@ impl Cluster {
 }
 
 fn view(engine: &Engine, status: PeerStatus) -> LinkView {
-    let mut link = LinkView::default();
-    link.node = node_ref(engine, &status.peer);
-    (link.route, link.via) = match status.route {
+    let (route, via) = match status.route {
         None => (LinkRoute::NoRoute, None),
         Some(Route::Relayed(relay)) => (LinkRoute::Relayed, Some(node_ref(engine, &relay))),
         Some(Route::Punched) => (LinkRoute::Punched, None),
         Some(_) => (LinkRoute::Direct, None),
     };
-    link.rtt_ms = status.rtt.map(|rtt| rtt.as_micros() as f64 / 1000.0);
-    link.error = status.error;
-    link
+    LinkView {
+        node: node_ref(engine, &status.peer),
+        route,
+        via,
+        rtt_ms: status.rtt.map(|rtt| rtt.as_micros() as f64 / 1000.0),
+        error: status.error,
+    }
 }

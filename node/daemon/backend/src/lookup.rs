@@ -1,10 +1,8 @@
 //! Finds the members, jobs and tasks that a request refers to, and the node to ask about them.
 
-use std::collections::BTreeSet;
-
 use futures::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
-use starling_api::{ApiError, JobDetail, JobSummary, NodeRef, TaskView, choose_node, codes};
+use starling_api::{ApiError, JobDetail, JobSummary, NodeRef, TaskView, choose_node};
 use starling_engine::Engine;
 use starling_gossip::MemberState;
 use starling_http::{JobRef, TaskRef};
@@ -203,11 +201,7 @@ impl Cluster {
         tasks: bool,
     ) -> Result<JobDetail, ApiError> {
         let found = self.ask(owner, call::Job { id, tasks }).await?;
-        let mut job: JobDetail =
-            found.ok_or_else(|| ApiError::not_found("job", &id.to_string()))?;
-        // Older owners send no health.
-        job.summary.health = Some(job.summary.health());
-        Ok(job)
+        found.ok_or_else(|| ApiError::not_found("job", &id.to_string()))
     }
 
     /// The tasks of a job with these indexes.
@@ -220,22 +214,7 @@ impl Cluster {
         let found = match owner {
             Owner::Local => self.local.tasks(job, tasks).await?,
             Owner::Remote(node) => {
-                let request = call::Tasks {
-                    job,
-                    tasks: tasks.clone(),
-                };
-                match starling_peer::ask(&self.net, *node, &request).await {
-                    // The owner runs an older version.
-                    Err(error) if error.code == codes::BAD_REQUEST => {
-                        let all = self.job_from(job, owner, true).await?.tasks;
-                        let requested: BTreeSet<u32> = tasks.into_iter().collect();
-                        let of_them = all
-                            .into_iter()
-                            .filter(|task| requested.contains(&task.index));
-                        Some(of_them.collect())
-                    }
-                    found => found?,
-                }
+                starling_peer::ask(&self.net, *node, &call::Tasks { job, tasks }).await?
             }
         };
         found.ok_or_else(|| ApiError::not_found("job", &job.to_string()))

@@ -20,9 +20,6 @@ use super::node_service::NodeService;
 
 starling_peer::calls! { PeerRequest: pub(crate) Performance(job: JobId) -> PerformanceReport; }
 
-/// The first protocol version with performance targets.
-const FIRST_PROTOCOL: u32 = 9;
-
 /// One node's measurements of a job.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PerformanceReport {
@@ -54,10 +51,11 @@ impl NodeService {
 
 fn requests_view(requests: &RecentRequests) -> Option<RequestsView> {
     let millis = |share| Some(requests.latencies.quantile(share)?.as_secs_f64() * 1e3);
-    let mut view = RequestsView::default();
-    (view.p50_ms, view.p95_ms) = (millis(0.5)?, millis(0.95)?);
-    view.per_second = requests.per_second;
-    Some(view)
+    Some(RequestsView {
+        p50_ms: millis(0.5)?,
+        p95_ms: millis(0.95)?,
+        per_second: requests.per_second,
+    })
 }
 
 const fn unchanged_id(job: String) -> Changed {
@@ -71,10 +69,8 @@ impl Cluster {
             None => self.find(job).await?.0,
         };
         let request = Performance(id);
-        let (local, remote) = tokio::join!(
-            self.local.performance(id),
-            self.ask_upgraded(&request, FIRST_PROTOCOL)
-        );
+        let (local, remote) =
+            tokio::join!(self.local.performance(id), self.gather_answers(&request));
         let remote = remote?;
         let (mut owned, mut tasks, mut requests) = (vec![], vec![], RecentRequests::default());
         for report in remote.items.into_iter().chain([local?]) {
@@ -84,7 +80,7 @@ impl Cluster {
         }
         let mut view = match owned.into_iter().max_by_key(|(acts, _)| *acts) {
             Some((_, view)) => view,
-            // Older nodes may own the job.
+            // Either the job does not exist, or its owners are silent.
             None => self.find(job).await.map(|_| PerformanceView::default())?,
         };
         tasks.sort_by_key(|task| task.index);

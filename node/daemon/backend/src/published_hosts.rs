@@ -4,10 +4,11 @@
 //! sees the other.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::future::join_all;
-use starling_api::{ApiError, NodeRef, codes};
+use parking_lot::Mutex;
+use starling_api::{ApiError, NodeRef};
 use starling_engine::Engine;
 use starling_http::backend::projects::{HostReservation, ProjectHost};
 use starling_peer::call::{self, PendingHostList};
@@ -24,12 +25,8 @@ pub struct ReservedHosts(Arc<Mutex<BTreeMap<u64, Vec<ProjectHost>>>>);
 struct Guard(ReservedHosts, u64);
 
 impl ReservedHosts {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<ProjectHost>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn reserve(&self, hosts: Vec<ProjectHost>) -> Guard {
-        let mut requests = self.lock();
+        let mut requests = self.0.lock();
         let request = requests.last_key_value().map_or(0, |(last, _)| last + 1);
         requests.insert(request, hosts);
         Guard(self.clone(), request)
@@ -38,7 +35,7 @@ impl ReservedHosts {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
+        self.0.0.lock().remove(&self.1);
     }
 }
 
@@ -58,6 +55,7 @@ impl NodeService {
         // A request ends after its declaration is stored, so this order misses no host.
         let reserved = self
             .reserved_hosts
+            .0
             .lock()
             .values()
             .flatten()
@@ -83,16 +81,11 @@ impl Cluster {
         });
         let mut silent = others.clone();
         for (node, answer) in join_all(asked.collect::<Vec<_>>()).await {
-            match answer {
-                Ok(pending) => {
-                    reserved.extend(pending.0);
-                    declared.extend(pending.1);
-                }
-                // An older node reserves nothing, but it lists its jobs.
-                Err(error) if error.code == codes::BAD_REQUEST => {}
-                Err(_) => continue,
+            if let Ok(pending) = answer {
+                reserved.extend(pending.0);
+                declared.extend(pending.1);
+                silent.remove(&node);
             }
-            silent.remove(&node);
         }
         Ok(HostReservation {
             guard: Box::new(guard),

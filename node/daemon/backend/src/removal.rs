@@ -70,14 +70,7 @@ impl Cluster {
             let is_live = self
                 .local
                 .read(move |engine| engine.gossip().state(&node).is_some_and(|it| it.is_live()));
-            // An older node does not understand the request.
-            if is_live.await == Ok(true)
-                && self
-                    .ask(&owner, call::RemoveJob(id))
-                    .await
-                    .err()
-                    .is_none_or(|it| it.code == codes::BAD_REQUEST)
-            {
+            if is_live.await == Ok(true) && self.ask(&owner, call::RemoveJob(id)).await.is_ok() {
                 return;
             }
         }

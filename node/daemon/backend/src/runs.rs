@@ -23,10 +23,10 @@ impl NodeService {
             let runs = runs.filter(|run| wanted.is_some() && time(run) == wanted);
             runs.map(|run| run.id.to_string()).collect::<Vec<_>>()
         };
-        let mut triggered = Triggered::default();
-        triggered.job = first.to_string();
-        triggered.runs = [vec![first.to_string()], self.read(siblings).await?].concat();
-        Ok(triggered)
+        Ok(Triggered {
+            job: first.to_string(),
+            runs: [vec![first.to_string()], self.read(siblings).await?].concat(),
+        })
     }
 }
 

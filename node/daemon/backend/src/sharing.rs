@@ -2,50 +2,59 @@
 
 use serde::de::DeserializeOwned;
 use starling_api::{
-    AllocationsView, Answer, ApiError, ImbalanceView, NodeRef, ProjectList, ProjectView, SetProject,
+    AllocationsView, Answer, ApiError, ImbalanceView, ProjectList, ProjectView, SetProject,
 };
 use starling_engine::{Command, Engine, Job, JobState, Step};
-use starling_gossip::MemberState;
 use starling_http::JobRef;
 use starling_peer::call::{self, Call};
 use starling_placement::Amounts;
 use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_request::project_settings;
-use starling_views::{names, sharing, views};
+use starling_views::{names, sharing};
 use starling_wire::route::IpRange;
 use starling_wire::{JobId, Restart};
 
 use super::Cluster;
 use super::node_service::NodeService;
 
-/// The first protocol version with projects, holds and rebalancing.
-const FIRST_PROTOCOL: u32 = 8;
-/// The first protocol version with floating addresses.
-const ADDRESSES_PROTOCOL: u32 = 15;
-
-/// The members whose protocol version is below `protocol`.
-pub(crate) fn outdated(engine: &Engine, protocol: u32) -> Vec<NodeRef> {
-    let members = engine.gossip().members().filter(|member| {
-        member.state != MemberState::Left
-            && member.fixed.is_some_and(|fixed| fixed.protocol < protocol)
-    });
-    members
-        .map(|member| views::node_ref(engine, &member.node))
-        .collect()
-}
-
 /// A project with the default weight, and without a quota or usage.
 fn unset(name: String) -> ProjectView {
-    let mut project = ProjectView::default();
-    (project.name, project.weight) = (name, 1.0);
-    project
+    ProjectView {
+        name,
+        weight: 1.0,
+        quota: Default::default(),
+        usage: Default::default(),
+        best_effort: Default::default(),
+        share: 0.0,
+        waiting: 0,
+        ledger: None,
+        addresses: Vec::new(),
+        isolated: false,
+    }
+}
+
+/// Parses the address ranges of a project.
+fn address_ranges(texts: &[String]) -> Result<Vec<IpRange>, ApiError> {
+    let parse = |text: &String| {
+        let problem = format!(
+            "`{}` is not an IP address or network",
+            starling_api::clipped(text)
+        );
+        text.parse().map_err(|_| {
+            ApiError::invalid("addresses", problem, "write, for example, 192.168.1.48/29")
+        })
+    };
+    texts.iter().map(parse).collect()
 }
 
 fn imbalance(engine: &Engine, job: JobId) -> Option<ImbalanceView> {
     let imbalance = engine.imbalance(job);
-    let mut view = ImbalanceView::default();
-    (view.job, view.name) = (job.to_string(), names::job(engine, job));
-    (view.moves, view.obstacle) = (imbalance.moves, imbalance.obstacle.map(str::to_owned));
+    let view = ImbalanceView {
+        job: job.to_string(),
+        name: names::job(engine, job),
+        moves: imbalance.moves,
+        obstacle: imbalance.obstacle.map(str::to_owned),
+    };
     (view.moves > 0).then_some(view)
 }
 
@@ -85,60 +94,37 @@ impl NodeService {
 }
 
 impl Cluster {
-    /// Sends a request to the other members. Those below version `protocol` do not understand it, and are not reported
-    /// as silent.
-    pub(crate) async fn ask_upgraded<T: DeserializeOwned>(
+    /// Sends a request to the other members, and returns their answers without their IDs.
+    pub(crate) async fn gather_answers<T: DeserializeOwned>(
         &self,
         request: &impl Call<Reply = T>,
-        protocol: u32,
     ) -> Result<Answer<T>, ApiError> {
-        let (answers, mut silent) = self.ask_all(request).await?;
-        let outdated = self.local.read(move |it| outdated(it, protocol)).await?;
-        silent.retain(|node| !outdated.contains(node));
+        let (answers, silent) = self.ask_all(request).await?;
         let items = answers.into_iter().map(|(_, answer)| answer).collect();
         Ok(Answer { items, silent })
     }
 
     pub(crate) async fn list_projects(&self) -> Result<ProjectList, ApiError> {
-        let remote = self.ask_upgraded(&call::Projects, FIRST_PROTOCOL).await?;
+        let remote = self.gather_answers(&call::Projects).await?;
         let list = move |engine: &Engine| {
             let reports = sharing::projects(engine)
                 .into_iter()
                 .chain(remote.items.into_iter().flatten());
-            let mut list = ProjectList::default();
             let isolated = engine.roster().isolated();
             let reports = reports.chain(isolated.keys().map(|name| unset(name.clone())));
-            list.items = sharing::merge_projects(reports, &sharing::capacity(engine));
+            let mut list = ProjectList {
+                items: sharing::merge_projects(reports, &sharing::capacity(engine)),
+                silent: remote.silent,
+                outdated: Vec::new(),
+                warnings: Vec::new(),
+            };
             for project in &mut list.items {
                 project.isolated = isolated.contains_key(&project.name);
             }
-            (list.silent, list.outdated) = (remote.silent, outdated(engine, FIRST_PROTOCOL));
+
             list
         };
         self.local.read(list).await
-    }
-
-    /// Parses the address ranges of a project. An older node would drop them from the project's settings.
-    async fn address_ranges(&self, texts: &[String]) -> Result<Vec<IpRange>, ApiError> {
-        if let Some(node) = self
-            .local
-            .read(|it| outdated(it, ADDRESSES_PROTOCOL))
-            .await?
-            .first()
-        {
-            let problem = format!("{} runs a version without floating addresses", node.label());
-            return Err(ApiError::invalid("addresses", problem, "upgrade that node"));
-        }
-        let parse = |text: &String| {
-            let problem = format!(
-                "`{}` is not an IP address or network",
-                starling_api::clipped(text)
-            );
-            text.parse().map_err(|_| {
-                ApiError::invalid("addresses", problem, "write, for example, 192.168.1.48/29")
-            })
-        };
-        texts.iter().map(parse).collect()
     }
 
     pub(crate) async fn change_project(&self, change: SetProject) -> Result<ProjectList, ApiError> {
@@ -152,7 +138,7 @@ impl Cluster {
         );
         let (weight, quota) = project_settings(&change, (weight, &quota))?;
         let ranges = match &change.addresses {
-            Some(texts) => Some(self.address_ranges(texts).await?),
+            Some(texts) => Some(address_ranges(texts)?),
             None => None,
         };
         let warnings = match change.isolated {
@@ -189,9 +175,7 @@ impl Cluster {
     }
 
     pub(crate) async fn list_allocations(&self) -> Result<Answer<AllocationsView>, ApiError> {
-        let mut all = self
-            .ask_upgraded(&call::Allocations, FIRST_PROTOCOL)
-            .await?;
+        let mut all = self.gather_answers(&call::Allocations).await?;
         all.items.push(self.local.read(sharing::allocations).await?);
         all.items
             .retain(|there| !there.holds.is_empty() || !there.items.is_empty());
@@ -209,9 +193,7 @@ impl Cluster {
             return items.map(Answer::complete);
         }
         let mut items = self.local.rebalance(None).await?;
-        let remote = self
-            .ask_upgraded(&call::Rebalance(None), FIRST_PROTOCOL)
-            .await?;
+        let remote = self.gather_answers(&call::Rebalance(None)).await?;
         items.extend(remote.items.into_iter().flatten());
         items.sort_by(|a, b| (&a.name, &a.job).cmp(&(&b.name, &b.job)));
         Ok(Answer {

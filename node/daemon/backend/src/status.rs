@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use starling_api::{
-    AddressView, Answer, ApiError, ClusterStatus, HealthLevel, JobSummary, NodeRef, Problem,
-};
+use async_trait::async_trait;
+use starling_api::{AddressView, Answer, ApiError, ClusterStatus, HealthLevel, NodeRef, Problem};
 use starling_engine::Engine;
-use starling_http::backend::problems::Problems;
-use starling_http::backend::projects::Response;
-use starling_http::{Backend as _, JobRef};
+use starling_http::Backend as _;
+use starling_http::backend::status::Status;
 use starling_peer::call;
 use starling_trust::members::own_warnings;
 use starling_views::findings::{NodeFindings, problems};
@@ -122,62 +120,55 @@ impl Cluster {
     }
 }
 
-impl Problems for Cluster {
-    fn status(&self) -> Response<'_, ClusterStatus> {
-        Box::pin(async {
-            // A worker has no declarations of its own.
-            let declared = !self
-                .local
-                .handle
-                .roster()
-                .borrow()
-                .is_admin(&self.net.node());
-            let (nodes, jobs, volumes, trust, secrets, backups, Answer { items: parts, .. }) = futures::try_join!(
-                self.nodes(),
-                self.jobs(),
-                self.volume_status(),
-                self.trust(),
-                self.local.secrets.status(),
-                self.backup_problem(),
-                self.all_findings(declared)
-            )?;
-            let mut warnings = trust.problems();
-            for (_, own) in parts.iter().filter(|it| it.0 == self.me) {
-                warnings.retain(|text| own.problems.iter().all(|it| it.2 != *text));
-            }
-            let mut found = problems(&parts, &nodes.items, &jobs);
-            found.extend(backups.flatten());
-            warnings.extend(self.local.read(crate::fleet::upgrade_problem).await?);
-            found.extend(crate::secrets::problems(
-                secrets,
-                &parts,
-                (&nodes.items, &jobs.items),
-            ));
-            found.extend(
-                warnings
-                    .into_iter()
-                    .map(|text| Problem::new(HealthLevel::Warning, text)),
-            );
-            Ok(ClusterStatus::with_problems(
-                &nodes.items,
-                &jobs,
-                &volumes.items,
-                found,
-            ))
-        })
+#[async_trait]
+impl Status for Cluster {
+    async fn status(&self) -> Result<ClusterStatus, ApiError> {
+        // A worker has no declarations of its own.
+        let declared = !self
+            .local
+            .handle
+            .roster()
+            .borrow()
+            .is_admin(&self.net.node());
+        let (nodes, jobs, volumes, trust, secrets, backups, Answer { items: parts, .. }) = futures::try_join!(
+            self.nodes(),
+            self.jobs(),
+            self.volume_status(),
+            self.trust(),
+            self.local.secrets.status(),
+            self.backup_problem(),
+            self.all_findings(declared)
+        )?;
+        let mut warnings = trust.problems();
+        for (_, own) in parts.iter().filter(|it| it.0 == self.me) {
+            warnings.retain(|text| own.problems.iter().all(|it| it.2 != *text));
+        }
+        let mut found = problems(&parts, &nodes.items, &jobs);
+        found.extend(backups.flatten());
+        warnings.extend(self.local.read(crate::fleet::upgrade_problem).await?);
+        found.extend(crate::secrets::problems(
+            secrets,
+            &parts,
+            (&nodes.items, &jobs.items),
+        ));
+        found.extend(
+            warnings
+                .into_iter()
+                .map(|text| Problem::new(HealthLevel::Warning, text)),
+        );
+        Ok(ClusterStatus::with_problems(
+            &nodes.items,
+            &jobs,
+            &volumes.items,
+            found,
+        ))
     }
 
-    fn addresses(&self) -> Response<'_, Answer<AddressView>> {
-        Box::pin(async {
-            let Answer { items, silent } = self.all_findings(false).await?;
-            Ok(Answer {
-                items: starling_views::addresses::list(&items),
-                silent,
-            })
+    async fn addresses(&self) -> Result<Answer<AddressView>, ApiError> {
+        let Answer { items, silent } = self.all_findings(false).await?;
+        Ok(Answer {
+            items: starling_views::addresses::list(&items),
+            silent,
         })
-    }
-
-    fn remove_job(&self, job: JobRef) -> Response<'_, JobSummary> {
-        Box::pin(async move { self.remove_finished(&job).await })
     }
 }

@@ -221,7 +221,7 @@ impl Cluster {
     }
 }
 
-/// The refusal to restart a scheduled job. It is made here because an owner before protocol version 7 would accept.
+/// The refusal to restart a scheduled job.
 fn scheduled(job: &JobSummary) -> ApiError {
     let name = name_of(job);
     let text = format!("job {name} has a schedule and cannot be restarted");

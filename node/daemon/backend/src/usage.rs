@@ -5,13 +5,14 @@ mod store;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use parking_lot::Mutex;
 use starling_api::text::qualified;
 use starling_api::usage::{MAX_HOURS, UsageHistory};
 use starling_api::{ApiError, NodeRef, NodeState, choose_node, codes};
-use starling_http::backend::projects::Response;
 use starling_http::backend::usage::Usage;
 use starling_http::{Backend as _, JobRef};
 use starling_peer::{PeerRequest, UsageQuery};
@@ -47,7 +48,7 @@ impl UsageLog {
     ) -> Result<T, ApiError> {
         let disabled = || ApiError::new(codes::IMPOSSIBLE, "this node keeps no history");
         let store = self.0.clone().ok_or_else(disabled)?;
-        let work = move || work(&mut store.lock().unwrap_or_else(PoisonError::into_inner));
+        let work = move || work(&mut store.lock());
         let done = tokio::task::spawn_blocking(work).await;
         done.unwrap_or_else(|error| Err(error.into()))
             .map_err(|error| ApiError::new(codes::STORAGE, error.to_string()))
@@ -217,31 +218,28 @@ impl Cluster {
     }
 }
 
+#[async_trait]
 impl Usage for Cluster {
-    fn of_job(&self, job: JobRef, hours: u32) -> Response<'_, UsageHistory> {
-        Box::pin(async move {
-            let job = self.job(job, false).await?.summary;
-            let query = self
-                .local
-                .usage_query(series(&job.project, &job.name, &job.id), hours);
-            let nodes = self.local.read(views::nodes).await?.into_iter();
-            let nodes = nodes
-                .filter(|it| it.state != NodeState::Left)
-                .map(|it| (it.reference(), it.state));
-            Ok(self.gather_usage(nodes.collect(), query).await)
-        })
+    async fn job_usage(&self, job: JobRef, hours: u32) -> Result<UsageHistory, ApiError> {
+        let job = self.job(job, false).await?.summary;
+        let query = self
+            .local
+            .usage_query(series(&job.project, &job.name, &job.id), hours);
+        let nodes = self.local.read(views::nodes).await?.into_iter();
+        let nodes = nodes
+            .filter(|it| it.state != NodeState::Left)
+            .map(|it| (it.reference(), it.state));
+        Ok(self.gather_usage(nodes.collect(), query).await)
     }
 
-    fn of_node(&self, node: String, hours: u32) -> Response<'_, UsageHistory> {
-        Box::pin(async move {
-            let nodes = self.local.read(views::nodes).await?;
-            let id = choose_node(&node, &nodes)?.id;
-            let nodes = nodes
-                .iter()
-                .filter(|it| it.id == id)
-                .map(|it| (it.reference(), it.state));
-            let query = self.local.usage_query(NODE.to_owned(), hours);
-            Ok(self.gather_usage(nodes.collect(), query).await)
-        })
+    async fn node_usage(&self, node: String, hours: u32) -> Result<UsageHistory, ApiError> {
+        let nodes = self.local.read(views::nodes).await?;
+        let id = choose_node(&node, &nodes)?.id;
+        let nodes = nodes
+            .iter()
+            .filter(|it| it.id == id)
+            .map(|it| (it.reference(), it.state));
+        let query = self.local.usage_query(NODE.to_owned(), hours);
+        Ok(self.gather_usage(nodes.collect(), query).await)
     }
 }

@@ -4,7 +4,6 @@ use futures::StreamExt;
 use starling_api::{
     ApiError, ArchiveProgress, ExportVolume, ImportVolume, ItemStream, NodeState, VolumeView, codes,
 };
-use starling_engine::Engine;
 use starling_peer::call;
 use starling_peer::content::ArchiveRequest;
 use starling_peer::until_silent;
@@ -14,9 +13,6 @@ use starling_wire::{Digest, NodeId};
 
 use super::job_logs::parse;
 use crate::Cluster;
-
-/// The first protocol version with export and import.
-const FIRST_PROTOCOL: u32 = 7;
 
 fn is_reachable(home: &VolumeView) -> bool {
     matches!(home.node_state, Some(NodeState::Alive | NodeState::Suspect))
@@ -97,14 +93,6 @@ impl Cluster {
     ) -> Result<ItemStream<ArchiveProgress>, ApiError> {
         if node == parse(&self.me)? {
             return Ok(self.local.volume_transfers.archive(request));
-        }
-        let outdated = move |engine: &Engine| {
-            let fixed = engine.gossip().member(&node)?.fixed?;
-            (fixed.protocol < FIRST_PROTOCOL).then(|| fixed.name.clone())
-        };
-        if let Some(name) = self.local.read(outdated).await? {
-            let text = format!("{name} runs a version that cannot export or import volumes");
-            return Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy("upgrade that node"));
         }
         let request = call::Archive(request);
         let progress = starling_peer::subscribe(&self.net, node, &request).await?;

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
 use starling_api::{AdoptVolume, ApiError, PromoteVolume, VolumeStatus, VolumeView, codes};
 use starling_engine::Command;
 use starling_http::VolumeChange;
-use starling_peer::call::{self, Call};
+use starling_peer::call;
 use starling_wire::NodeId;
 use starling_wire::volumes::is_name;
 use tokio::time::{Instant, sleep};
@@ -127,7 +126,6 @@ impl Cluster {
                     self.local.volume(&volume).await?;
                 }
             }
-            other => return Err(ApiError::internal(format!("{other:?} is not implemented"))),
         }
         Ok(None)
     }
@@ -172,7 +170,7 @@ impl Cluster {
         if node == parse(&self.me)? {
             return self.local.promote_volume(volume, older).await;
         }
-        self.ask_recent(node, call::Promote { volume, older }).await
+        starling_peer::ask(&self.net, node, &call::Promote { volume, older }).await
     }
 
     /// The best home for the largest job that uses a volume, preferably with copies. Only its owners know that job.
@@ -201,7 +199,7 @@ impl Cluster {
         if node == parse(&self.me)? {
             return self.local.adopt_volume(volume, force).await;
         }
-        self.ask_recent(node, call::Adopt { volume, force }).await
+        starling_peer::ask(&self.net, node, &call::Adopt { volume, force }).await
     }
 
     /// Deletes the leftovers of a volume on all reachable nodes. Returns whether there were any.
@@ -220,28 +218,10 @@ impl Cluster {
                 self.local.remove_leftovers(volume).await?;
             } else {
                 let request = call::RemoveLeftovers(volume.to_owned());
-                self.ask_recent::<()>(*node, request).await?;
+                starling_peer::ask(&self.net, *node, &request).await?;
             }
         }
         Ok(!nodes.is_empty())
-    }
-
-    /// Sends a request that nodes understand since version 7.
-    async fn ask_recent<T: DeserializeOwned>(
-        &self,
-        node: NodeId,
-        request: impl Call<Reply = T>,
-    ) -> Result<T, ApiError> {
-        let outdated = self.local.read(move |engine| {
-            let fixed = engine.gossip().member(&node)?.fixed?;
-            (fixed.protocol < 7).then(|| fixed.name.clone())
-        });
-        if let Some(name) = outdated.await? {
-            let text = format!("{name} runs an older version that does not support this operation");
-            return Err(ApiError::new(codes::IMPOSSIBLE, text)
-                .with_remedy("upgrade it, or choose another node"));
-        }
-        starling_peer::ask(&self.net, node, &request).await
     }
 }
 

@@ -36,17 +36,24 @@ pub(crate) fn parse_leftover(name: &str) -> Option<(&str, (u32, u32))> {
 }
 
 fn node_volumes(engine: &Engine, on_disk: &BTreeSet<String>) -> NodeVolumes {
-    let homes = engine.volume_status().into_iter().map(|home| {
-        let mut status = VolumeStatus::default();
-        (status.name, status.group) = (home.volume, home.group);
-        status.wanted_copies = home.wanted_copies;
-        status.every_ms = home
+    let homes = engine.volume_status().into_iter().map(|home| VolumeStatus {
+        name: home.volume,
+        group: home.group,
+        wanted_copies: home.wanted_copies,
+        every_ms: home
             .every
-            .and_then(|every| every.as_millis().try_into().ok());
-        (status.fails_over, status.movable) = (home.fails_over, home.is_movable);
-        (status.up_to_date, status.overdue) = (home.is_copied, home.is_overdue);
-        (status.last_error, status.unavailable) = (home.error, home.unavailable);
-        status
+            .and_then(|every| every.as_millis().try_into().ok()),
+        fails_over: home.fails_over,
+        movable: home.is_movable,
+        up_to_date: home.is_copied,
+        overdue: home.is_overdue,
+        last_error: home.error,
+        unavailable: home.unavailable,
+        node: Default::default(),
+        node_state: None,
+        copies: Vec::new(),
+        older_copies: Vec::new(),
+        leftovers: Vec::new(),
     });
     let jobs = engine.jobs().filter(|job| !job.state.is_over());
     let policies = jobs.flat_map(|job| &job.spec.volume_copies);
@@ -67,11 +74,11 @@ fn node_volumes(engine: &Engine, on_disk: &BTreeSet<String>) -> NodeVolumes {
         .filter(|name| on_disk.contains(*name));
     let leftovers = aside
         .chain(stale.map(|name| (name, name)))
-        .map(|(volume, name)| {
-            let mut leftover = VolumeLeftover::default();
-            (leftover.volume, leftover.name) = (volume.to_owned(), name.to_owned());
-            leftover.node = views::node_ref(engine, &engine.gossip().me());
-            leftover
+        .map(|(volume, name)| VolumeLeftover {
+            volume: volume.to_owned(),
+            name: name.to_owned(),
+            node: views::node_ref(engine, &engine.gossip().me()),
+            diverged: false,
         });
     NodeVolumes {
         homes: homes.collect(),
@@ -83,12 +90,11 @@ fn node_volumes(engine: &Engine, on_disk: &BTreeSet<String>) -> NodeVolumes {
     }
 }
 
-/// The other live nodes that answer [`VolumeRequest::Status`].
+/// The other live nodes whose records have arrived.
 fn peers(engine: &Engine) -> Vec<(NodeId, NodeRef)> {
     let members = engine.gossip().members();
     let members = members.filter(|member| {
-        let is_recent = member.fixed.is_some_and(|fixed| fixed.protocol >= 7);
-        member.node != engine.gossip().me() && member.state.is_live() && is_recent
+        member.node != engine.gossip().me() && member.state.is_live() && member.fixed.is_some()
     });
     members
         .map(|member| (member.node, views::node_ref(engine, &member.node)))
@@ -167,9 +173,10 @@ fn combine(parts: &[(NodeVolumes, NodeRef)], name: &str, home: &NodeRef) -> Volu
             let wanted = wanted
                 .filter(|(volume, _)| volume == name)
                 .map(|(_, count)| *count);
-            let mut status = VolumeStatus::default();
-            status.wanted_copies = wanted.max().unwrap_or(0);
-            status
+            VolumeStatus {
+                wanted_copies: wanted.max().unwrap_or(0),
+                ..VolumeStatus::default()
+            }
         });
     let older = parts.iter().flat_map(|(part, _)| &part.older);
     let older = older.filter(|(volume, _)| volume == name);

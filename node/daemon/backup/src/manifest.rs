@@ -181,15 +181,17 @@ impl Manifest {
     }
 
     pub fn view(&self) -> BackupView {
-        let mut view = BackupView::default();
-        (view.id, view.at_ms) = (self.id.clone(), self.at_ms);
-        view.size = self
-            .archives()
-            .fold(0, |sum: u64, it| sum.saturating_add(it.size));
-        view.volumes = self.volumes.iter().map(Volume::label).collect();
-        view.jobs = self.jobs.iter().map(|it| it.name.clone()).collect();
-        (view.missing, view.not_covered) = (self.missing.clone(), self.not_covered.clone());
-        view
+        BackupView {
+            id: self.id.clone(),
+            at_ms: self.at_ms,
+            size: self
+                .archives()
+                .fold(0, |sum: u64, it| sum.saturating_add(it.size)),
+            volumes: self.volumes.iter().map(Volume::label).collect(),
+            jobs: self.jobs.iter().map(|it| it.name.clone()).collect(),
+            missing: self.missing.clone(),
+            not_covered: self.not_covered.clone(),
+        }
     }
 }
 

@@ -324,12 +324,13 @@ impl Driver {
                 AddressAction::Run(address, link, operation) => {
                     self.parts.addresses.run(address, link, operation)
                 }
-                AddressAction::Report(message) => {
+                AddressAction::Report(change, message) => {
                     tracing::info!("{message}");
                     let clock = self.parts.clock;
                     let event = starling_views::addresses::event(
                         &self.parts.engine,
                         clock.now().as_millis(),
+                        change,
                         message,
                     );
                     self.parts.events.push(event, clock.dates(), (None, None));

@@ -64,8 +64,13 @@ impl Secrets {
     }
 
     pub async fn store_backup_settings(&self, settings: Vec<u8>) -> Result<(), ApiError> {
-        let mut request = SetSecret::default();
-        request.name = SETTINGS.to_owned();
+        let request = SetSecret {
+            name: SETTINGS.to_owned(),
+            project: String::new(),
+            base64: String::new(),
+            from_file: false,
+            dry_run: false,
+        };
         self.store(&request, Value::new(settings)).await.map(drop)
     }
 
@@ -132,9 +137,13 @@ impl Secrets {
     ) -> Result<BTreeMap<SecretId, SecretVersion>, ApiError> {
         let mut renamed = BTreeMap::new();
         let store = |secret: &SavedSecret, from_file| {
-            let mut request = SetSecret::default();
-            (request.project, request.name, request.from_file) =
-                (secret.id.project.clone(), secret.id.name.clone(), from_file);
+            let request = SetSecret {
+                project: secret.id.project.clone(),
+                name: secret.id.name.clone(),
+                from_file,
+                base64: String::new(),
+                dry_run: false,
+            };
             let value = secret.open(key);
             async move { self.store(&request, value?).await }
         };

@@ -195,8 +195,13 @@ impl Secrets {
     }
 
     pub(crate) async fn store_dns_order(&self, order: &DnsOrder) -> Result<(), ApiError> {
-        let mut request = SetSecret::default();
-        request.name = format!("{PREFIX}{}", order.name);
+        let request = SetSecret {
+            name: format!("{PREFIX}{}", order.name),
+            project: String::new(),
+            base64: String::new(),
+            from_file: false,
+            dry_run: false,
+        };
         self.store(&request, Value::new(codec::encode(order)))
             .await
             .map(drop)
@@ -252,8 +257,12 @@ impl Secrets {
     }
 
     pub async fn remove_dns_order(&self, name: &str) -> Result<(), ApiError> {
-        let mut request = RemoveSecret::default();
-        request.name = format!("{PREFIX}{name}");
+        let request = RemoveSecret {
+            name: format!("{PREFIX}{name}"),
+            project: String::new(),
+            force: false,
+            from_file: false,
+        };
         self.remove(request).await.map(drop)
     }
 }
@@ -281,8 +290,12 @@ mod tests {
     #[test]
     fn a_request_cannot_name_a_path_a_flag_or_another_projects_secret() {
         let field = |name: &str, dns: &str, secret: &str| {
-            let mut request = AddCertificate::default();
-            (request.name, request.dns, request.secret) = (name.into(), dns.into(), secret.into());
+            let request = AddCertificate {
+                name: name.into(),
+                dns: dns.into(),
+                secret: secret.into(),
+                ..AddCertificate::default()
+            };
             check(&request).err().and_then(|it| it.field)
         };
         assert_eq!(field("*.a.example", "acme-dns", "dns"), None);

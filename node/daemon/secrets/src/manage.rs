@@ -132,14 +132,18 @@ impl Secrets {
         answer.silent = self.names(survey.silent.clone()).await?;
         for history in History::each(survey.entries.values()) {
             for entry in Vec::from_iter(history.live().filter(|it| is_wanted(it))) {
-                let (id, mut view) = (&entry.id, SecretView::default());
-                (view.project, view.name) = (id.project.clone(), id.name.clone());
-                view.version = id.version.to_string();
-                view.latest = history.latest() == Some(entry);
-                (view.created_at_ms, view.from_file) = (entry.created_at_ms, entry.from_file);
-                view.holders = self.names(survey.holders(id).to_vec()).await?;
+                let id = &entry.id;
                 let users = uses.iter().filter(|it| it.is_active && it.id == *id);
-                view.used_by = users.map(|it| it.job.clone()).collect();
+                let view = SecretView {
+                    project: id.project.clone(),
+                    name: id.name.clone(),
+                    version: id.version.to_string(),
+                    latest: history.latest() == Some(entry),
+                    created_at_ms: entry.created_at_ms,
+                    from_file: entry.from_file,
+                    holders: self.names(survey.holders(id).to_vec()).await?,
+                    used_by: users.map(|it| it.job.clone()).collect(),
+                };
                 answer.items.push(view);
             }
         }
@@ -170,9 +174,14 @@ impl Secrets {
         let (project, name) = (&request.project, &request.name);
         let _numbering = self.0.numbering.lock().await;
         let survey = self.survey(Some(project)).await?;
-        let (history, mut stored) = (survey.history(project, name), SecretStored::default());
+        let history = survey.history(project, name);
         let equal = self.find_equal(&survey, request, &value).await?;
-        stored.changed = equal.is_none();
+        let mut stored = SecretStored {
+            changed: equal.is_none(),
+            version: None,
+            holders: Vec::new(),
+            outdated_jobs: Vec::new(),
+        };
         let order = Some(history.next_order(self.cluster_time_ms().await?));
         let (id, holders) = match equal {
             Some(mut entry) => {

@@ -55,14 +55,23 @@ fn id(name: &str, version: &str) -> SecretId {
 }
 
 pub(crate) async fn set(secrets: Secrets, name: &str, value: u8) -> Option<(SecretId, u8)> {
-    let mut request = SetSecret::default();
-    (request.name, request.base64) = (name.to_owned(), BASE64.encode(&[value]));
+    let request = SetSecret {
+        name: name.to_owned(),
+        base64: BASE64.encode(&[value]),
+        project: String::new(),
+        from_file: false,
+        dry_run: false,
+    };
     Some((id(name, &secrets.set(request).await.ok()?.version?), value))
 }
 
 pub(crate) async fn remove(secrets: Secrets, name: &str) -> Vec<SecretId> {
-    let mut request = RemoveSecret::default();
-    request.name = name.to_owned();
+    let request = RemoveSecret {
+        name: name.to_owned(),
+        project: String::new(),
+        force: false,
+        from_file: false,
+    };
     let removed = secrets
         .remove(request)
         .await

@@ -67,7 +67,7 @@ impl JobDefinition {
 
     /// Adds a condition on the labels of a node, for example `"name!=nas"`.
     pub fn constraint(mut self, constraint: impl Into<String>) -> Self {
-        self.request.constraints.push(constraint.into());
+        self.request.add_constraints([constraint.into()]);
         self
     }
 

@@ -224,9 +224,12 @@ async fn manifests_are_not_merged_with_outdated_ones() {
             .await
     };
     apply(&world, &["one"]).await.ok();
-    let (client, mut late) = (world.client(0), starling_api::Declaration::default());
-    late.merges = client.declared("home").await.unwrap().revised_ms;
-    late.source = Some(client.source("home", None).await.unwrap().items);
+    let client = world.client(0);
+    let late = starling_api::Declaration {
+        merges: client.declared("home").await.unwrap().revised_ms,
+        source: Some(client.source("home", None).await.unwrap().items),
+        ..starling_api::Declaration::default()
+    };
     apply(&world, &["two"]).await.ok();
     let error = client.declare("home", &late).await.unwrap_err().to_string();
     assert!(error.contains("meanwhile"), "{error}");
@@ -395,5 +398,41 @@ async fn a_check_uses_the_quota_that_the_file_sets() {
         10 << 20
     );
     assert_eq!(world.client(0).jobs().await.unwrap().items, []);
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_plan_shows_changed_update_settings_and_they_apply_without_a_restart() {
+    let world = World::of(1).await;
+    let with = |keys: &str| {
+        service(&world, "web", 1, "")
+            .replace("watch = '100ms'", &format!("watch = '100ms', {keys}"))
+    };
+    let file = write(&world, &with("canary = 1"));
+    world.cli(0, &["apply", "--detach", "-f", &file]).await.ok();
+    let facts = world.cli(0, &["inspect", "home/web"]).await.ok();
+    assert!(
+        facts.contains("canary 1") && !facts.contains("constraints"),
+        "{facts}"
+    );
+
+    write(&world, &with("canary = 2, promote = '1m'"));
+    let plan = world.cli(0, &["plan", "-f", &file]).await.out;
+    for line in [
+        "changed: update; no restart",
+        "update.canary: 1 -> 2",
+        "update.promote: (none) -> ",
+    ] {
+        assert!(plan.contains(line), "{plan}");
+    }
+    world.cli(0, &["apply", "-f", &file]).await.ok();
+    assert!(
+        world
+            .cli(0, &["plan", "-f", &file])
+            .await
+            .ok()
+            .contains("unchanged")
+    );
+    assert_eq!(processes_are(&world, &["web-1"]).await, 1);
     world.end().await;
 }

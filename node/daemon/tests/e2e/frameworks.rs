@@ -80,8 +80,10 @@ async fn a_framework_declines_one_node_and_launches_its_file_on_the_other() {
     assert_eq!(first.labels["name"], first.node.name);
     let shown = client.job_with_task(&job, first.index).await.unwrap();
     assert!(shown.tasks[0].offered, "{shown:?}");
-    let mut decline = DeclineRequest::default();
-    (decline.avoid, decline.epoch) = (Some("1h".to_owned().into()), Some(first.epoch));
+    let decline = DeclineRequest {
+        avoid: Some("1h".to_owned().into()),
+        epoch: Some(first.epoch),
+    };
     client.decline_task(&first.task, &decline).await.unwrap();
     let second = next_offer(&client, &job).await;
     assert_ne!(second.node, first.node);

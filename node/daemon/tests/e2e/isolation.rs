@@ -64,9 +64,12 @@ impl Site {
     }
 
     pub(crate) async fn set_secret(&self, project: &str) {
-        let mut secret = SetSecret::default();
-        (secret.project, secret.name) = (project.into(), "key".into());
-        secret.base64 = data_encoding::BASE64.encode(format!("of-{project}").as_bytes());
+        let secret = SetSecret {
+            project: project.into(),
+            name: "key".into(),
+            base64: data_encoding::BASE64.encode(format!("of-{project}").as_bytes()),
+            ..SetSecret::default()
+        };
         self.world.client(0).set_secret(&secret).await.unwrap();
     }
 

@@ -213,8 +213,11 @@ async fn a_value_is_stored_nowhere_and_a_node_that_restarts_alone_starts_its_tas
 async fn a_lost_holder_is_replaced_and_learns_of_a_removal_when_it_returns() {
     const SIZE: usize = 100_000;
     let mut world = World::of(4).await;
-    let mut request = SetSecret::default();
-    (request.name, request.base64) = ("db".into(), data_encoding::BASE64.encode(&vec![7; SIZE]));
+    let request = SetSecret {
+        name: "db".into(),
+        base64: data_encoding::BASE64.encode(&vec![7; SIZE]),
+        ..SetSecret::default()
+    };
     world.client(0).set_secret(&request).await.unwrap();
     let lost = *holders(&world, 0, None).await.last().unwrap();
     let dirs = [0, 1, 2, 3].map(|at| world.member(at).dir.join("secrets"));

@@ -295,8 +295,10 @@ async fn a_deployer_is_confined_to_its_project() {
     }
 
     // The daemon applies a pasted file with the user's role.
-    let mut request = DeployRequest::default();
-    request.text = "name = 'pasted'\nproject = 'shop'\ncommand = ['true']\nuser = 'root'".into();
+    let request = DeployRequest {
+        text: "name = 'pasted'\nproject = 'shop'\ncommand = ['true']\nuser = 'root'".into(),
+        ..DeployRequest::default()
+    };
     let outcome = apply(&ci, &request).await.unwrap_err().to_string();
     assert!(outcome.contains("--allow privileged"), "{outcome}");
 

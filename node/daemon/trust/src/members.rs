@@ -86,7 +86,6 @@ impl Members<'_> {
             TrustChange::Grant { node, role, labels } => before.grant(&node, role, labels)?,
             TrustChange::Confirm { node } => before.grant(&node, None, None)?,
             TrustChange::Lock {} => before.lock()?,
-            _ => return Err(ApiError::internal("unknown change of the membership")),
         };
         if !before.has_done(&action) {
             for action in [action.clone()]

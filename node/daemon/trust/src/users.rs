@@ -318,17 +318,21 @@ fn issuer(roster: &Roster, node: &NodeId) -> NodeRef {
 }
 
 fn view(credential: &Credential, is_redeemed: bool) -> UserView {
-    let mut user = UserView::default();
-    user.name.clone_from(&credential.name);
-    user.added_by = Some(credential.added_by.clone()).filter(|it| !it.is_empty());
-    user.access = roles::access(&credential.role);
-    user.kind = match credential.kind {
-        trust::CredentialKind::Key if is_redeemed => CredentialKind::Key,
-        trust::CredentialKind::Key => CredentialKind::Invite,
-        _ => CredentialKind::Token,
-    };
     let redeem_by = credential.redeem_by.filter(|_| !is_redeemed);
     let end = credential.expires.into_iter().chain(redeem_by).min();
-    user.expires_at_ms = end.map(Time::as_millis);
-    user
+    UserView {
+        name: credential.name.clone(),
+        added_by: Some(credential.added_by.clone()).filter(|it| !it.is_empty()),
+        access: roles::access(&credential.role),
+        kind: match credential.kind {
+            trust::CredentialKind::Key if is_redeemed => CredentialKind::Key,
+            trust::CredentialKind::Key => CredentialKind::Invite,
+            _ => CredentialKind::Token,
+        },
+        expires_at_ms: end.map(Time::as_millis),
+        issuer: None,
+        added_users: Vec::new(),
+        exposed: Vec::new(),
+        jobs: Vec::new(),
+    }
 }

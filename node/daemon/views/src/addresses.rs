@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use starling_api::{AddressView, Event, EventKind, HealthLevel, NodeRef, Problem};
 use starling_engine::Engine;
-use starling_engine::addresses::{State, User};
+use starling_engine::addresses::{AddressChange, State, User};
 
 use crate::findings::NodeFindings;
 
@@ -25,14 +25,18 @@ fn obstacle(node: &str, state: &State) -> Option<String> {
     })
 }
 
-/// The event for a change on this node. The released [`EventKind`] has no kind for it.
-pub fn event(engine: &Engine, at_ms: u64, message: String) -> Event {
+/// The event for a change on this node.
+pub fn event(engine: &Engine, at_ms: u64, change: AddressChange, message: String) -> Event {
     let node = crate::views::node_ref(engine, &engine.gossip().me());
     Event {
         seq: 0,
         at_ms,
         node,
-        kind: EventKind::Other,
+        kind: match change {
+            AddressChange::Taken => EventKind::AddressTaken,
+            AddressChange::Released => EventKind::AddressReleased,
+            AddressChange::Failed => EventKind::AddressFailed,
+        },
         job: None,
         task: None,
         subject: None,

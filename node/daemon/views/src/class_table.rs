@@ -49,15 +49,16 @@ pub fn export(engine: &Engine) -> ClassTable {
 }
 
 fn class(name: &str, totals: Vec<Total>) -> TableClass {
-    let cell = |total: Total| {
-        let mut cell = TableCell::default();
-        (cell.column, cell.mean, cell.variance, cell.count) =
-            (total.column, total.mean, total.variance, total.count);
-        cell
+    let cell = |total: Total| TableCell {
+        column: total.column,
+        mean: total.mean,
+        variance: total.variance,
+        count: total.count,
     };
-    let mut class = TableClass::default();
-    (class.name, class.cells) = (name.to_owned(), totals.into_iter().map(cell).collect());
-    class
+    TableClass {
+        name: name.to_owned(),
+        cells: totals.into_iter().map(cell).collect(),
+    }
 }
 
 fn fill(mut classes: Vec<TableClass>) -> ClassTable {

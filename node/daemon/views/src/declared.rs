@@ -12,22 +12,24 @@ use starling_gossip::MemberState;
 use starling_wire::declared::{Revision, Transition, Verdict};
 
 pub fn project(engine: &Engine, project: &str) -> DeclaredProject {
-    let (table, mut view) = (engine.declarations(), DeclaredProject::default());
-    (view.declares, view.taken_down) = (engine.declares(), table.is_taken_down(project));
+    let table = engine.declarations();
     let (gossip, latest) = (engine.gossip(), table.revisions(project).last());
-    view.has_source = latest.is_some_and(|it| it.1.source.is_some());
-    view.revised_ms = latest.map(|it| it.1.stamp.at.as_millis());
     let admins = gossip
         .members()
         .filter(|it| it.state != MemberState::Left && gossip.roster().is_admin(&it.node));
     let (live, lost): (Vec<_>, Vec<_>) = admins.partition(|it| it.state.is_live());
-    view.in_minority = live.len() < lost.len();
+    let mut view = DeclaredProject {
+        declares: engine.declares(),
+        taken_down: table.is_taken_down(project),
+        has_source: latest.is_some_and(|it| it.1.source.is_some()),
+        revised_ms: latest.map(|it| it.1.stamp.at.as_millis()),
+        in_minority: live.len() < lost.len(),
+        services: Vec::new(),
+        warnings: Vec::new(),
+    };
     view.services
         .extend(table.services(Some(project)).map(|service| {
-            let (mut view, job) = (
-                DeclaredService::default(),
-                service.current.as_ref().map(|it| it.job),
-            );
+            let job = service.current.as_ref().map(|it| it.job);
             let (state, job, reason) = match table.progress(service) {
                 Progress::Pending => (DeclaredState::Pending, job, None),
                 Progress::Updating(next) => (DeclaredState::Updating, Some(next), None),
@@ -35,19 +37,25 @@ pub fn project(engine: &Engine, project: &str) -> DeclaredProject {
                 Progress::Failed(reason) => (DeclaredState::Failed, job, Some(reason)),
                 Progress::Stopped => (DeclaredState::Stopped, job, None),
             };
-            view.name.clone_from(&service.name.1);
-            view.definition = format!(
-                "{:032x}",
-                service
-                    .definition
-                    .value
-                    .0
-                    .iter()
-                    .take(16)
-                    .fold(0, |all, byte| all << 8 | u128::from(*byte))
-            );
-            (view.state, view.job, view.reason) = (state, job.map(|it| it.to_string()), reason);
-            view
+            let goal = table.goal(service).filter(|goal| goal.runs);
+            DeclaredService {
+                update: goal
+                    .map(|goal| starling_request::update_settings(&goal.spec).unwrap_or_default()),
+                name: service.name.1.clone(),
+                definition: format!(
+                    "{:032x}",
+                    service
+                        .definition
+                        .value
+                        .0
+                        .iter()
+                        .take(16)
+                        .fold(0, |all, byte| all << 8 | u128::from(*byte))
+                ),
+                state,
+                job: job.map(|it| it.to_string()),
+                reason,
+            }
         }));
     view
 }
@@ -91,17 +99,17 @@ pub fn history(engine: &Engine, project: &str) -> Result<Vec<RevisionView>, ApiE
     });
     let mut before = BTreeSet::new();
     let views = table.revisions(project).map(|(number, revision)| {
-        let (mut view, services) = (RevisionView::default(), revision.services.iter().collect());
+        let services = revision.services.iter().collect();
         let changed = before
             .symmetric_difference(&services)
             .filter_map(|it: &&(_, _)| table.definition(it.0));
-        view.changed = Vec::from_iter(changed.map(|it| it.name.clone()).collect::<BTreeSet<_>>());
+        let changed = Vec::from_iter(
+            changed
+                .map(|spec| spec.name.clone())
+                .collect::<BTreeSet<_>>(),
+        );
         before = services;
-        (view.revision, view.at_ms, view.restores) =
-            (number, revision.stamp.at.as_millis(), revision.restores);
-        view.author.clone_from(&revision.author);
-        view.commit.clone_from(&revision.commit);
-        (view.result, view.reason) = match table.verdict(revision) {
+        let (result, reason) = match table.verdict(revision) {
             Verdict::Applied if number == latest => {
                 (DeclaredState::Applied, later_changes(engine, revision))
             }
@@ -110,7 +118,16 @@ pub fn history(engine: &Engine, project: &str) -> Result<Vec<RevisionView>, ApiE
             Verdict::Open if number == latest && is_busy => (DeclaredState::Updating, None),
             Verdict::Open => (DeclaredState::Superseded, None),
         };
-        view
+        RevisionView {
+            revision: number,
+            at_ms: revision.stamp.at.as_millis(),
+            author: revision.author.clone(),
+            result,
+            reason,
+            restores: revision.restores,
+            changed,
+            commit: revision.commit.clone(),
+        }
     });
     Ok(views.collect())
 }

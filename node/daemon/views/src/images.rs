@@ -18,11 +18,15 @@ pub(crate) fn recorded(spec: &JobSpec) -> Vec<ImageIdView> {
 }
 
 pub fn view(image: ImageId) -> ImageIdView {
-    let mut view = ImageIdView::default();
-    (view.arch, view.id, view.node) = (image.arch, image.id, image.node);
-    (view.fingerprint, view.repo_digest) = (image.fingerprint, image.repo_digest);
-    view.tagged_at_ms = image.tagged_at_ms;
-    view
+    ImageIdView {
+        arch: image.arch,
+        id: image.id,
+        node: image.node,
+        fingerprint: image.fingerprint,
+        repo_digest: image.repo_digest,
+        tagged_at_ms: image.tagged_at_ms,
+        step: String::new(),
+    }
 }
 
 pub fn from_view(view: ImageIdView) -> ImageId {

@@ -1,7 +1,5 @@
 //! Conversions from the engine's state to the API's views, including status and event text.
 
-#![doc(hidden)]
-
 pub mod addresses;
 pub mod class_table;
 pub mod classes;

@@ -21,10 +21,5 @@ pub fn merge_jobs_by_owner(
             }
         }
     }
-    let complete = |(_, mut job): (bool, JobSummary)| {
-        // Older nodes report no health.
-        job.health = job.health.take().or_else(|| Some(job.health()));
-        job
-    };
-    best.into_values().map(complete).collect()
+    best.into_values().map(|(_, job)| job).collect()
 }

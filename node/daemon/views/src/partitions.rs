@@ -30,7 +30,7 @@ pub struct PartitionEntry {
     began_at_ms: u64,
     ended_at_ms: Option<u64>,
     away: Vec<NodeRef>,
-    /// When each node in `away` returned. Older nodes omit it.
+    /// When each node in `away` returned.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     back_at_ms: Vec<Option<u64>>,
     accepted: u32,

@@ -59,8 +59,18 @@ pub(crate) fn target(engine: &Engine, job: &Job, dates: Dates) -> Option<TargetV
     if !is_shown || job.spec.schedule.is_some() {
         return None;
     }
-    let mut view = TargetView::default();
-    (view.kind, view.value) = sizing.target.map(kind_and_value).unzip();
+    let (kind, value) = sizing.target.map(kind_and_value).unzip();
+    let mut view = TargetView {
+        kind,
+        value,
+        state: Default::default(),
+        measured: None,
+        due_at_ms: None,
+        ends_at_ms: None,
+        reason: None,
+        remedy: None,
+        pinned: None,
+    };
     let submitted = dates.millis(job.submitted);
     let since = sizing.since.map_or(submitted, |at| at.as_micros() / 1_000);
     if let Some(PerformanceTarget::Finish(allowed)) = sizing.target {
@@ -107,31 +117,46 @@ pub fn of_owner(engine: &Engine, job: &Job, dates: Dates) -> PerformanceView {
         decisions,
         ..
     } = engine.target_status(job.id).unwrap_or_default();
-    let mut view = PerformanceView::default();
-    (view.job, view.target) = (job.id.to_string(), target(engine, job, dates));
-    (view.minutes_met, view.minutes_measured) = minutes;
+    let (minutes_met, minutes_measured) = minutes;
     let own = ClassId::of(&job.spec.class_name());
-    (view.slowed_by, view.slows) = (
-        stalls(engine, |other| (other, own)),
-        stalls(engine, |other| (own, other)),
-    );
-    view.need = need.map(|need| {
-        let mut view = NeedView::default();
-        (view.cores, view.margin) = (rounded(need.cores), rounded(need.margin));
-        (view.per_second, view.cost_ms) = (rounded(need.rate), rounded(need.cost * 1e3));
-        view.task_limit = need.knee.filter(|knee| knee.is_finite()).map(rounded);
-        view
+    let need = need.map(|need| NeedView {
+        cores: rounded(need.cores),
+        margin: rounded(need.margin),
+        per_second: rounded(need.rate),
+        cost_ms: rounded(need.cost * 1e3),
+        task_limit: need.knee.filter(|knee| knee.is_finite()).map(rounded),
     });
+    let mut view = PerformanceView {
+        job: job.id.to_string(),
+        target: target(engine, job, dates),
+        minutes_met,
+        minutes_measured,
+        slowed_by: stalls(engine, |other| (other, own)),
+        slows: stalls(engine, |other| (own, other)),
+        need,
+        requests: None,
+        suggested: None,
+        tasks: Vec::new(),
+        history: Vec::new(),
+        decisions: Vec::new(),
+        silent: Vec::new(),
+    };
     for sample in history {
-        let mut point = SampleView::default();
-        (point.at_ms, point.tasks) = (dates.millis(sample.at), sample.tasks);
-        (point.measured, point.per_second) = (measured(job, sample.measured), rounded(sample.rate));
-        (point.reserved_cpu_millis, point.used_cpu_millis) = (sample.reserved, sample.used);
+        let point = SampleView {
+            at_ms: dates.millis(sample.at),
+            tasks: sample.tasks,
+            measured: measured(job, sample.measured),
+            per_second: rounded(sample.rate),
+            reserved_cpu_millis: sample.reserved,
+            used_cpu_millis: sample.used,
+        };
         view.history.push(point);
     }
     for (at, message) in decisions {
-        let mut decision = DecisionView::default();
-        (decision.at_ms, decision.message) = (dates.millis(at), message);
+        let decision = DecisionView {
+            at_ms: dates.millis(at),
+            message,
+        };
         view.decisions.push(decision);
     }
     view
@@ -142,9 +167,10 @@ fn stalls(engine: &Engine, pair: impl Fn(ClassId) -> (ClassId, ClassId)) -> Vec<
     let found = engine.gossip().observations().classes().filter_map(|name| {
         let (noisy, victim) = pair(ClassId::of(name));
         let (_, slowdown) = engine.learned().victims(noisy).find(|it| it.0 == victim)?;
-        let mut view = StallView::default();
-        (view.class, view.slowdown) = (name.to_owned(), rounded(slowdown));
-        Some(view)
+        Some(StallView {
+            class: name.to_owned(),
+            slowdown: rounded(slowdown),
+        })
     });
     let mut found: Vec<_> = found.collect();
     found.sort_by(|a, b| b.slowdown.total_cmp(&a.slowdown));
@@ -152,9 +178,10 @@ fn stalls(engine: &Engine, pair: impl Fn(ClassId) -> (ClassId, ClassId)) -> Vec<
 }
 
 fn size(resources: Resources) -> SizeView {
-    let mut view = SizeView::default();
-    (view.cpu_millis, view.memory) = (resources.cpu, resources.memory);
-    view
+    SizeView {
+        cpu_millis: resources.cpu,
+        memory: resources.memory,
+    }
 }
 
 /// The usage of a job's running tasks on this node. `ports` returns the dynamic ports of a placement.
@@ -171,13 +198,18 @@ pub fn usage(
     let running = running.filter(|held| held.task.job == job && held.runs && held.ended.is_none());
     let views = running.map(|held| {
         let measured = engine.task_size(held.task).unwrap_or_default();
-        let mut view = TaskUsageView::default();
-        (view.index, view.node) = (held.task.index, node_ref(engine, &engine.gossip().me()));
-        (view.reserved, view.suggested) = (size(measured.reserved), measured.suggested.map(size));
-        (view.used.cpu_millis, view.used.memory) = (measured.cpu, measured.memory);
-        view.yields = engine.yields(held.task);
-        view.ports = Vec::from_iter(ports((held.task, held.epoch)).into_iter().map(port));
-        view
+        TaskUsageView {
+            index: held.task.index,
+            node: node_ref(engine, &engine.gossip().me()),
+            reserved: size(measured.reserved),
+            suggested: measured.suggested.map(size),
+            used: SizeView {
+                cpu_millis: measured.cpu,
+                memory: measured.memory,
+            },
+            ports: Vec::from_iter(ports((held.task, held.epoch)).into_iter().map(port)),
+            yields: engine.yields(held.task),
+        }
     });
     views.collect()
 }

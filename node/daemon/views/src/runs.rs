@@ -8,11 +8,11 @@ use starling_wire::JobSpec;
 
 pub(crate) fn run_of(spec: &JobSpec) -> Option<RunOfView> {
     let of = spec.run_of?;
-    let mut view = RunOfView::default();
-    view.job = of.job.to_string();
-    schedule_name(spec).clone_into(&mut view.name);
-    view.at_ms = of.planned.saturating_mul(1_000);
-    Some(view)
+    Some(RunOfView {
+        job: of.job.to_string(),
+        name: schedule_name(spec).to_owned(),
+        at_ms: of.planned.saturating_mul(1_000),
+    })
 }
 
 /// Adds the last run to each scheduled job. This needs the jobs of all nodes, since each version has its own owners.
@@ -46,13 +46,13 @@ fn last_run(
         }
     }
     let (at_ms, runs) = by_time.last_key_value()?;
-    let mut last = LastRun::default();
-    last.at_ms = *at_ms;
-    last.jobs = runs.iter().map(|run| run.id.clone()).collect();
-    last.active = runs.iter().any(|run| !run.state.is_over());
     let worst = |runs: &Vec<&JobSummary>| runs.iter().filter_map(|run| result(run)).max();
-    last.result = by_time.values().rev().find_map(worst);
-    Some(last)
+    Some(LastRun {
+        at_ms: *at_ms,
+        jobs: runs.iter().map(|run| run.id.clone()).collect(),
+        active: runs.iter().any(|run| !run.state.is_over()),
+        result: by_time.values().rev().find_map(worst),
+    })
 }
 
 fn result(run: &JobSummary) -> Option<RunResult> {
@@ -72,8 +72,11 @@ mod tests {
     use super::*;
 
     fn run(id: &str, (project, of): (&str, &str), at_ms: u64, ok: Option<bool>) -> JobSummary {
-        let mut view = RunOfView::default();
-        (view.job, view.name, view.at_ms) = (of.into(), "backup".into(), at_ms);
+        let view = RunOfView {
+            job: of.into(),
+            name: "backup".into(),
+            at_ms,
+        };
         JobSummary {
             id: id.into(),
             project: project.into(),

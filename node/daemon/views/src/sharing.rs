@@ -19,17 +19,17 @@ pub fn projects(engine: &Engine) -> Vec<ProjectView> {
             .map(|(name, amount)| (name.to_owned(), amount))
             .collect()
     };
-    let projects = engine.projects().into_iter().map(|project| {
-        let mut view = ProjectView::default();
-        view.weight = f64::from(project.weight) / f64::from(DEFAULT_WEIGHT);
-        view.quota = listed(&project.quota);
-        view.usage = listed(&project.usage);
-        view.best_effort = listed(&project.best_effort);
-        view.waiting = project.waiting;
-        view.ledger = project.ledger.map(|node| node_ref(engine, &node));
-        view.addresses = project.addresses.iter().map(ToString::to_string).collect();
-        view.name = project.name;
-        view
+    let projects = engine.projects().into_iter().map(|project| ProjectView {
+        weight: f64::from(project.weight) / f64::from(DEFAULT_WEIGHT),
+        quota: listed(&project.quota),
+        usage: listed(&project.usage),
+        best_effort: listed(&project.best_effort),
+        waiting: project.waiting,
+        ledger: project.ledger.map(|node| node_ref(engine, &node)),
+        addresses: project.addresses.iter().map(ToString::to_string).collect(),
+        name: project.name,
+        share: 0.0,
+        isolated: false,
     });
     projects.collect()
 }
@@ -81,28 +81,37 @@ pub fn merge_projects(
 
 /// This node's holds and assigned items.
 pub fn allocations(engine: &Engine) -> AllocationsView {
-    let mut allocations = AllocationsView::default();
-    allocations.node = node_ref(engine, &engine.gossip().me());
+    let mut allocations = AllocationsView {
+        node: node_ref(engine, &engine.gossip().me()),
+        holds: Vec::new(),
+        items: Vec::new(),
+    };
     for hold in engine.holds() {
-        let mut view = HoldView::default();
-        view.job = hold.job.to_string();
-        view.name = if hold.name.is_empty() {
-            &view.job
-        } else {
-            hold.name
-        }
-        .to_owned();
-        view.priority = priority_view(hold.priority);
-        (view.tasks, view.ready) = (hold.tasks, hold.ready);
-        (view.gang, view.locked) = (hold.is_gang, hold.is_locked);
+        let job = hold.job.to_string();
+        let view = HoldView {
+            name: if hold.name.is_empty() {
+                &job
+            } else {
+                hold.name
+            }
+            .to_owned(),
+            job,
+            priority: priority_view(hold.priority),
+            tasks: hold.tasks,
+            ready: hold.ready,
+            gang: hold.is_gang,
+            locked: hold.is_locked,
+        };
         allocations.holds.push(view);
     }
     for hosted in engine.held().filter(|hosted| hosted.ended.is_none()) {
         for item in engine.items_of(hosted.task) {
-            let mut view = ItemView::default();
-            view.task = hosted.task.to_string();
-            (view.resource, view.id) = (item.resource.clone(), item.id.clone());
-            view.amount = f64::from(item.amount) / f64::from(WHOLE);
+            let view = ItemView {
+                task: hosted.task.to_string(),
+                resource: item.resource.clone(),
+                id: item.id.clone(),
+                amount: f64::from(item.amount) / f64::from(WHOLE),
+            };
             allocations.items.push(view);
         }
     }
@@ -115,11 +124,11 @@ mod tests {
 
     #[test]
     fn usage_is_summed_over_owners_and_the_share_is_the_dominant_one() {
-        let report = |weight, cpu, gpu| {
-            let mut view = ProjectView::default();
-            (view.weight, view.waiting) = (weight, 2);
-            view.usage = [("cpu".to_owned(), cpu), ("gpu".to_owned(), gpu)].into();
-            view
+        let report = |weight, cpu, gpu| ProjectView {
+            weight,
+            waiting: 2,
+            usage: [("cpu".to_owned(), cpu), ("gpu".to_owned(), gpu)].into(),
+            ..ProjectView::default()
         };
         let capacity = report(1.0, 8_000, 4_000).usage.into_iter().collect();
         let merged = merge_projects(

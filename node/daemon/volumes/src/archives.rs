@@ -63,9 +63,13 @@ impl Reporter {
     ) -> T {
         tokio::pin!(work);
         loop {
-            let mut progress = ArchiveProgress::default();
-            progress.step = step.to_owned();
-            (progress.bytes, progress.total) = progress_bytes();
+            let (bytes, total) = progress_bytes();
+            let progress = ArchiveProgress {
+                step: step.to_owned(),
+                bytes,
+                total,
+                archive: None,
+            };
             // A slow client gets the next report.
             let _ = self.0.try_send(Ok(progress));
             if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut work).await {
@@ -87,10 +91,11 @@ impl Reporter {
     }
 
     async fn finish(&self, result: Result<VolumeArchive, ApiError>) {
-        let last = result.map(|archive| {
-            let mut last = ArchiveProgress::default();
-            last.archive = Some(archive);
-            last
+        let last = result.map(|archive| ArchiveProgress {
+            archive: Some(archive),
+            step: String::new(),
+            bytes: 0,
+            total: 0,
         });
         let _ = timeout(PEER_TIMEOUT, self.0.send(last)).await;
     }
@@ -271,12 +276,14 @@ impl VolumeTransfers {
     }
 
     fn describe(&self, volume: String, kind: VolumeKind, content: Digest) -> VolumeArchive {
-        let mut archive = VolumeArchive::default();
-        (archive.volume, archive.kind) = (volume, kind);
-        archive.node = self.me.label().to_owned();
-        archive.content = content.to_string();
-        archive.size = self.store().list(content).map_or(0, |list| list.size());
-        archive
+        VolumeArchive {
+            volume,
+            kind,
+            node: self.me.label().to_owned(),
+            content: content.to_string(),
+            size: self.store().list(content).map_or(0, |list| list.size()),
+            replaced: false,
+        }
     }
 
     /// Whether a volume of this kind has files on this node; none if it does not exist.

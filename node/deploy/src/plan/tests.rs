@@ -141,21 +141,16 @@ fn a_service_with_a_stopped_replica_is_restored() {
 }
 
 #[test]
-fn a_service_on_each_node_replaces_the_per_node_jobs_of_upgraded_nodes() {
+fn a_service_on_each_node_replaces_the_per_node_jobs() {
     let mut agent = wanted("agent", "agent");
     agent.job.on = Some(RunsOn::EachNode);
     let found = ["agent@gone", "agent@new", "agent@old", "other@new"]
         .map(|name| existing(name, &wanted(name, "agent"), JobState::Active));
-    let mut nodes = ["new", "old"].map(|name| NodeView {
-        name: name.into(),
-        ..samples::node()
-    });
-    nodes[0].labels.insert("sharing".into(), "supported".into());
     let jobs = [agent];
     let mut plan = Plan::of(&jobs, &[], &found, false);
-    plan.replace_per_node_jobs(&jobs, &found, &nodes);
+    plan.replace_per_node_jobs(&jobs, &found);
     use Action::{Changed, Kept, Removed};
-    assert_eq!(actions(&plan), [Changed, Removed, Removed, Kept, Kept]);
+    assert_eq!(actions(&plan), [Changed, Removed, Removed, Removed, Kept]);
     assert_eq!(plan.steps[2].successor, Some(0));
 }
 
@@ -250,4 +245,44 @@ fn jobs_without_a_project_that_share_a_name_are_not_duplicates() {
     assert!(choose_namesake(&job("a"), &mut chosen).is_ok());
     assert_eq!(chosen, found[1..]);
     assert!(choose_namesake(&job("c"), &mut found.to_vec()).is_err());
+}
+
+#[test]
+fn an_address_is_compared_as_a_key_in_either_form() {
+    let job = |address: &[&str], constraints: &[&str]| JobRequest {
+        restart: Some(RestartPolicy::Always),
+        address: address.iter().map(ToString::to_string).collect(),
+        constraints: constraints.iter().map(ToString::to_string).collect(),
+        ..JobRequest::new(["dns"])
+    };
+    let running = job(&[], &["floating-address=10.0.0.9", "rack=a"]);
+    assert_eq!(
+        differences(&running, &job(&["10.0.0.9"], &["rack=a"])),
+        [""; 0]
+    );
+    assert_eq!(
+        differences(&running, &job(&["10.0.0.8"], &["rack=a"])),
+        ["address"]
+    );
+}
+
+#[test]
+fn each_update_key_is_compared_with_the_declaration() {
+    let keys =
+        serde_json::json!({"canary": 1, "waves": ["ring=a"], "promote": "1m", "pull": "0 4 * * *"});
+    let job = serde_json::json!({"project": "shop", "name": "web", "image": "web", "restart": "always", "on": "each-node", "update": keys});
+    let job: JobRequest = serde_json::from_value(job).unwrap();
+    let found = values::update_differences(&starling_api::UpdateRequest::default(), &job);
+    let found = Vec::from_iter(found.into_iter().map(|difference| difference.key));
+    assert_eq!(
+        found,
+        [
+            "update.canary",
+            "update.promote",
+            "update.pull",
+            "update.waves"
+        ]
+    );
+    let declared = values::normalized(&job).unwrap().update.unwrap();
+    assert_eq!(values::update_differences(&declared, &job), []);
 }

@@ -3,15 +3,27 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use starling_api::{Difference, JobRequest};
+use starling_api::{Difference, JobRequest, UpdateRequest};
 use starling_request::confidential::{HIDDEN, hide_values};
 use starling_request::{request_from_spec, spec_from_request};
 
-/// A request as the cluster reports it, without the update settings among its constraints.
+/// A request with the values that the cluster reports, and with its addresses in `address`.
 pub(super) fn normalized(request: &JobRequest) -> Option<JobRequest> {
-    let mut spec = spec_from_request(request.clone()).ok()?;
-    spec.set_update_options(None);
-    Some(request_from_spec(&spec))
+    let mut request = request_from_spec(&spec_from_request(request.clone()).ok()?);
+    request.separate_addresses();
+    Some(request)
+}
+
+/// The differences between the declared update settings and those of a job.
+pub(super) fn update_differences(declared: &UpdateRequest, job: &JobRequest) -> Vec<Difference> {
+    let Some(job) = normalized(job) else {
+        return Vec::new();
+    };
+    let old = serde_json::to_value(declared).unwrap_or_default();
+    let new = serde_json::to_value(job.update.unwrap_or_default()).unwrap_or_default();
+    let mut all = Vec::new();
+    compare("update".to_owned(), [&old, &new, &old, &new], &mut all);
+    all
 }
 
 /// The differences within these fields, without confidential values.
@@ -66,8 +78,11 @@ fn compare(key: String, values: [&Value; 4], all: &mut Vec<Difference>) {
         _ if value == HIDDEN => HIDDEN.to_owned(),
         _ => value.to_string(),
     };
-    let mut difference = Difference::default();
-    (difference.key, difference.old, difference.new) = (key, text(values[2]), text(values[3]));
+    let difference = Difference {
+        key,
+        old: text(values[2]),
+        new: text(values[3]),
+    };
     all.push(difference);
 }
 

@@ -35,8 +35,7 @@ impl Rollout<'_> {
                 .quotas
                 .insert(change.project.clone(), change.quota.clone());
         }
-        let mut check = CheckRequest::default();
-        check.jobs = positions.iter().map(|at| request(&wanted[*at])).collect();
+        let jobs = positions.iter().map(|at| request(&wanted[*at])).collect();
         for project in projects.keys() {
             let is_own = |at: &usize| wanted[*at].job.project.as_ref() == Some(project);
             let own = Vec::from_iter(declared.iter().copied().filter(is_own));
@@ -44,7 +43,11 @@ impl Rollout<'_> {
             rollout.declarations.insert(project.clone(), declaration);
             positions.extend(own);
         }
-        check.rollout = Some(rollout);
+        let check = CheckRequest {
+            jobs,
+            projects: Vec::new(),
+            rollout: Some(rollout),
+        };
         match self.deployer.client.check(&check).await {
             Ok(_) => Ok(()),
             // A daemon of 0.4.0 checks each job only when it gets it. Release 0.6.0 removes this case.

@@ -9,7 +9,6 @@ use starling_jobfile::kube;
 use starling_request::middlewares::{shared_address, shared_labels};
 
 use super::{Input, Source};
-use crate::declare::if_supported;
 use crate::{DeployError, Deployer};
 
 /// The texts of one command.
@@ -95,9 +94,7 @@ impl Deployer<'_> {
         let mut manifests = BTreeMap::new();
         for project in &needs.projects {
             // A revision between the two requests then counts as a later one.
-            let Some(declared) = if_supported(self.client.declared(project).await)? else {
-                continue;
-            };
+            let declared = self.client.declared(project).await?;
             state
                 .revised_ms
                 .insert(project.clone(), declared.revised_ms.unwrap_or_default());

@@ -1,9 +1,9 @@
 //! Usual and excessive files for each reader, and the measurement of reading them.
 
 use std::alloc::System;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use starling_deploy::Asked;
 use starling_deploy::source::Source;
 
@@ -36,7 +36,7 @@ pub(crate) fn measure(files: &Files) -> Cost {
         std::fs::write(directory.path().join(name), text).unwrap();
     }
     let paths = [directory.path().join(files[0].0)];
-    let mut ballast = BALLAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut ballast = BALLAST.lock();
     ballast.push(Vec::with_capacity(
         ALLOCATOR
             .max_allocated()

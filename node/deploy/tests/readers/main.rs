@@ -5,7 +5,7 @@
 mod inputs;
 mod recorded;
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use inputs::{excessive, measure, usual};
 

@@ -10,8 +10,8 @@ use starling_wire::labels::INGRESS_ADDRESS;
 use starling_wire::{NodeId, Time};
 
 use super::{
-    AddressAction, Claim, Interfaces, Lan, Link, Mac, Mark, Operation, RELOAD_LIFETIME, Readiness,
-    STANDBY_LABEL, State, User,
+    AddressAction, AddressChange, Claim, Interfaces, Lan, Link, Mac, Mark, Operation,
+    RELOAD_LIFETIME, Readiness, STANDBY_LABEL, State, User,
 };
 
 /// Interval between a candidate's probes, and between a holder's first offers.
@@ -175,7 +175,12 @@ impl Candidacy {
 
     pub(super) fn on_failure(&mut self, cause: String, lan: &mut Lan<'_>) {
         if self.failure.as_ref() != Some(&cause) {
-            self.report("cannot hold", &format!(": {cause}"), lan);
+            self.report(
+                AddressChange::Failed,
+                "cannot hold",
+                &format!(": {cause}"),
+                lan,
+            );
         }
         self.failure = Some(cause);
         self.release("", lan);
@@ -239,7 +244,12 @@ impl Candidacy {
         let misses = match self.phase {
             Phase::InUse(_, known) => known.max(misses),
             _ => {
-                self.report("cannot take", &format!(": the machine {to} uses it"), lan);
+                self.report(
+                    AddressChange::Failed,
+                    "cannot take",
+                    &format!(": the machine {to} uses it"),
+                    lan,
+                );
                 misses
             }
         };
@@ -369,7 +379,7 @@ impl Candidacy {
         self.renew(lan);
         if self.failure.is_none() {
             self.forget_flows(lan);
-            self.report("took", "", lan);
+            self.report(AddressChange::Taken, "took", "", lan);
         }
     }
 
@@ -391,7 +401,12 @@ impl Candidacy {
             self.next = self.next.min(lan.now + PROBE_INTERVAL);
             self.run(Operation::Release, lan);
             if self.failure.is_none() {
-                self.report("released", &format!(": {reason}"), lan);
+                self.report(
+                    AddressChange::Released,
+                    "released",
+                    &format!(": {reason}"),
+                    lan,
+                );
             }
         }
     }
@@ -403,10 +418,11 @@ impl Candidacy {
         }
     }
 
-    fn report(&self, verb: &str, rest: &str, lan: &mut Lan<'_>) {
+    fn report(&self, change: AddressChange, verb: &str, rest: &str, lan: &mut Lan<'_>) {
         let (node, address, user) = (&lan.gossip.my_fixed().name, self.address, &self.user);
-        lan.actions.push(AddressAction::Report(format!(
-            "{node} {verb} the address {address} of {user}{rest}"
-        )));
+        lan.actions.push(AddressAction::Report(
+            change,
+            format!("{node} {verb} the address {address} of {user}{rest}"),
+        ));
     }
 }

@@ -1,10 +1,11 @@
 //! The authenticated client of a request.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use parking_lot::Mutex;
 use starling_api::authority::Proof;
 use starling_api::{ApiError, CredentialKind, UserRole, UserView, clipped};
 
@@ -27,9 +28,17 @@ pub(crate) struct Identity {
 impl Identity {
     /// A client that has the node's own permissions.
     pub(crate) fn of_node(name: &str, from: Option<IpAddr>) -> Self {
-        let mut user = UserView::default();
-        (user.name, user.access) = (name.to_owned(), UserRole::Admin.into());
-        user.kind = CredentialKind::Token;
+        let user = UserView {
+            name: name.to_owned(),
+            access: UserRole::Admin.into(),
+            kind: CredentialKind::Token,
+            expires_at_ms: None,
+            added_by: None,
+            issuer: None,
+            added_users: Vec::new(),
+            exposed: Vec::new(),
+            jobs: Vec::new(),
+        };
         let (proof, session) = (None, None);
         Self {
             user,
@@ -75,14 +84,11 @@ impl Caller {
 
     /// Names the object of the request in the audit log, instead of the path parameter.
     pub(crate) fn acts_on(&self, object: impl Into<String>) {
-        *self.object.lock().unwrap_or_else(PoisonError::into_inner) = Some(object.into());
+        *self.object.lock() = Some(object.into());
     }
 
     pub(crate) fn object(&self) -> Option<String> {
-        self.object
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.object.lock().clone()
     }
 
     /// Whether the caller may change a project and see its values.

@@ -1,19 +1,22 @@
 //! The daemon's side of the routes for backups.
 
+use async_trait::async_trait;
 use starling_api::{
-    BackupKey, BackupProgress, BackupStatus, InitBackup, ItemStream, RestoreBackup, SelectBackup,
-    SetBackup,
+    ApiError, BackupKey, BackupProgress, BackupStatus, InitBackup, ItemStream, RestoreBackup,
+    SelectBackup, SetBackup,
 };
 
-use super::projects::Response;
-
+#[async_trait]
 pub trait Backups: Send + Sync {
-    fn init(&self, request: InitBackup) -> Response<'_, BackupKey>;
-    fn set(&self, request: SetBackup) -> Response<'_, BackupStatus>;
-    fn status(&self) -> Response<'_, BackupStatus>;
-    fn list(&self) -> Response<'_, ItemStream<BackupProgress>>;
-    fn run(&self) -> Response<'_, ItemStream<BackupProgress>>;
-    fn verify(&self, request: SelectBackup) -> Response<'_, ItemStream<BackupProgress>>;
+    async fn init_backups(&self, request: InitBackup) -> Result<BackupKey, ApiError>;
+    async fn set_backups(&self, request: SetBackup) -> Result<BackupStatus, ApiError>;
+    async fn backup_status(&self) -> Result<BackupStatus, ApiError>;
+    async fn list_backups(&self) -> Result<ItemStream<BackupProgress>, ApiError>;
+    async fn start_backup(&self) -> Result<ItemStream<BackupProgress>, ApiError>;
+    async fn start_verification(
+        &self,
+        request: SelectBackup,
+    ) -> Result<ItemStream<BackupProgress>, ApiError>;
     /// `author` is the user's name in the history of projects.
-    fn restore(&self, request: RestoreBackup, author: String) -> ItemStream<BackupProgress>;
+    fn start_restore(&self, request: RestoreBackup, author: String) -> ItemStream<BackupProgress>;
 }

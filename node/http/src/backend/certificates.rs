@@ -1,11 +1,11 @@
 //! The daemon's side of the routes for certificates.
 
-use starling_api::{AddCertificate, Answer, CertificateView};
+use async_trait::async_trait;
+use starling_api::{AddCertificate, Answer, ApiError, CertificateView};
 
-use super::projects::Response;
-
+#[async_trait]
 pub trait Certificates: Send + Sync {
-    fn list(&self) -> Response<'_, Answer<CertificateView>>;
-    fn add(&self, request: AddCertificate) -> Response<'_, CertificateView>;
-    fn remove(&self, name: String) -> Response<'_, CertificateView>;
+    async fn certificates(&self) -> Result<Answer<CertificateView>, ApiError>;
+    async fn add_certificate(&self, request: AddCertificate) -> Result<CertificateView, ApiError>;
+    async fn remove_certificate(&self, name: String) -> Result<CertificateView, ApiError>;
 }

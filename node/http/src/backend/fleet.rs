@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use futures::future::BoxFuture;
 use starling_api::fleet::{
     FollowRequest, FollowView, ImageCheck, LabelChange, NodeLabels, UpgradeRequest, UpgradeView,
@@ -10,7 +11,6 @@ use starling_api::{ApiError, Changed, ItemStream};
 use starling_spec::JobSpec;
 
 use super::JobRef;
-use super::projects::Response;
 
 /// A user on whose behalf the daemon acts later.
 #[derive(Clone, Debug)]
@@ -30,21 +30,25 @@ pub type Tickets = Arc<dyn Fn(&Delegate) -> Result<Ticket, ApiError> + Send + Sy
 /// Selects the projects that a caller may use.
 pub type ProjectFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
+#[async_trait]
 pub trait Fleet: Send + Sync {
-    fn promote(&self, job: JobRef, all: bool) -> Response<'_, Changed>;
-    fn check_images(&self, projects: ProjectFilter) -> Response<'_, ItemStream<ImageCheck>>;
+    async fn promote(&self, job: JobRef, all: bool) -> Result<Changed, ApiError>;
+    async fn check_images(
+        &self,
+        projects: ProjectFilter,
+    ) -> Result<ItemStream<ImageCheck>, ApiError>;
     fn pull_images(&self, jobs: Vec<JobSpec>) -> ItemStream<ImageCheck>;
-    fn follows(&self) -> Response<'_, Vec<FollowView>>;
-    fn follow(
+    async fn follows(&self) -> Result<Vec<FollowView>, ApiError>;
+    async fn follow(
         &self,
         project: String,
         request: Option<FollowRequest>,
         user: Delegate,
-    ) -> Response<'_, FollowView>;
+    ) -> Result<FollowView, ApiError>;
     /// Polls the followed repositories. Never returns.
     fn poll_repositories(&self, tickets: Tickets) -> BoxFuture<'static, ()>;
-    fn label(&self, node: String, change: LabelChange) -> Response<'_, NodeLabels>;
-    fn upgrade(&self) -> Response<'_, UpgradeView>;
-    fn begin_upgrade(&self, request: UpgradeRequest) -> Response<'_, UpgradeView>;
-    fn halt_upgrade(&self, reason: String) -> Response<'_, UpgradeView>;
+    async fn label(&self, node: String, change: LabelChange) -> Result<NodeLabels, ApiError>;
+    async fn upgrade(&self) -> Result<UpgradeView, ApiError>;
+    async fn begin_upgrade(&self, request: UpgradeRequest) -> Result<UpgradeView, ApiError>;
+    async fn halt_upgrade(&self, reason: String) -> Result<UpgradeView, ApiError>;
 }

@@ -2,12 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::BoxFuture;
+use async_trait::async_trait;
 use starling_api::{ApiError, DeclaredProject, NodeRef, Quantity, RevisionView};
 use starling_spec::JobSpec;
 use starling_types::{Digest, JobId};
-
-pub type Response<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
 
 /// A checked [`starling_api::Declaration`].
 #[derive(Debug, Default)]
@@ -61,18 +59,23 @@ pub struct HostReservation {
     pub may_miss_jobs: bool,
 }
 
+#[async_trait]
 pub trait Projects: Send + Sync {
-    fn declared(&self, project: String) -> Response<'_, DeclaredProject>;
-    fn declare(&self, change: ProjectChange) -> Response<'_, DeclaredProject>;
+    async fn declared(&self, project: String) -> Result<DeclaredProject, ApiError>;
+    async fn declare(&self, change: ProjectChange) -> Result<DeclaredProject, ApiError>;
     /// Fails as a part of the deployment would, and changes nothing.
-    fn check(&self, proposal: Proposal) -> Response<'_, ()>;
-    fn stop_project(&self, project: String) -> Response<'_, DeclaredProject>;
-    fn history(&self, project: String) -> Response<'_, Vec<RevisionView>>;
+    async fn check_rollout(&self, proposal: Proposal) -> Result<(), ApiError>;
+    async fn stop_project(&self, project: String) -> Result<DeclaredProject, ApiError>;
+    async fn history(&self, project: String) -> Result<Vec<RevisionView>, ApiError>;
     /// The change that returns to a revision, without an author.
-    fn revision(&self, project: String, number: Option<u32>) -> Response<'_, ProjectChange>;
+    async fn revision(
+        &self,
+        project: String,
+        number: Option<u32>,
+    ) -> Result<ProjectChange, ApiError>;
     /// Brings the files of a revision into this node's store.
-    fn fetch_source(&self, source: Digest) -> Response<'_, ()>;
-    fn reserve_hosts(&self, hosts: Vec<ProjectHost>) -> Response<'_, HostReservation>;
+    async fn fetch_source(&self, source: Digest) -> Result<(), ApiError>;
+    async fn reserve_hosts(&self, hosts: Vec<ProjectHost>) -> Result<HostReservation, ApiError>;
 }
 
 /// Adds the position of a job in a declaration to an error's field: `jobs[2]` or `jobs[2].cpu`.

@@ -1,6 +1,6 @@
 //! How names and prefixes of IDs resolve to jobs and nodes.
 
-use starling_api::{JobState, NodeState};
+use starling_api::{JobState, NodeState, codes};
 use starling_types::JobId;
 
 use super::*;

@@ -1,11 +1,13 @@
 //! The daemon's side of the routes for the usage history.
 
+use async_trait::async_trait;
+use starling_api::ApiError;
 use starling_api::usage::UsageHistory;
 
 use super::JobRef;
-use super::projects::Response;
 
+#[async_trait]
 pub trait Usage: Send + Sync {
-    fn of_job(&self, job: JobRef, hours: u32) -> Response<'_, UsageHistory>;
-    fn of_node(&self, node: String, hours: u32) -> Response<'_, UsageHistory>;
+    async fn job_usage(&self, job: JobRef, hours: u32) -> Result<UsageHistory, ApiError>;
+    async fn node_usage(&self, node: String, hours: u32) -> Result<UsageHistory, ApiError>;
 }

@@ -32,7 +32,8 @@ export function sharingFacts(spec) {
   const named = Object.entries(spec.resources ?? {}).map(([name, items]) => `${items} ${name}`);
   const placement = [
     spec.on === "each-node" && "on each node", spec.spread && `spread over ${spec.spread}`,
-    spec.near && `near ${spec.near.join(" and ")}`, spec.apart && `apart from ${spec.apart.join(" and ")}`, ...(spec.constraints ?? []),
+    spec.near && `near ${spec.near.join(" and ")}`, spec.apart && `apart from ${spec.apart.join(" and ")}`,
+    ...(spec.constraints ?? []).map((text) => text.replace(/^floating-address=/, "address ")),
   ];
   return [
     ["Priority", spec.priority ?? (spec.restart === "always" ? "service" : "batch")],
@@ -68,11 +69,10 @@ export function items(task) {
 }
 
 export function projectsView() {
-  const { items: projects, outdated = [] } = use("/v1/projects") ?? {};
+  const { items: projects } = use("/v1/projects") ?? {};
   return [
     heading("Projects"),
     note("When capacity is short, projects get shares in proportion to their weights. A project's share is its largest part of any resource of the cluster."),
-    outdated.length && note(`Weights and quotas do not apply to jobs owned by older nodes: ${outdated.map(label).join(", ")}.`),
     card(null, null, table(projects, {
       Project: ({ name }) => (name ? link(href(`project/${name}`), name) : "No project"),
       Share: ({ share }) => meter(share, `${Math.round(100 * share)}%`),

@@ -13,7 +13,7 @@ const RANGES = { 5: ["5 minutes", 1], 15: ["15 minutes", 3], 60: ["hour", 15], 1
 const TASK_EVENTS = /^(task-(placed|started|ended|waiting|stopped|displaced)|transfer)$/;
 const LEVELS = Object.entries({
   error: /^(node-dead|job-unhealthy|task-retried|promise-broken|peer-refused|target-missed|update-taken-back|volume-data-lost)$/,
-  warning: /^(node-suspect|task-(preempted|reconciled)|update-paused|run-missed|volume-(not-copied|copy-overdue)|certificate-(ends|missing)|missed|fault)$/,
+  warning: /^(node-suspect|task-(preempted|reconciled)|update-paused|run-missed|volume-(not-copied|copy-overdue)|certificate-(ends|missing)|address-failed|missed|fault)$/,
   ok: /^(node-(alive|joined)|job-(finished|recovered|updated)|promise-kept|target-met|volume-restored)$/,
 });
 /** Number of bars in the task lane. */

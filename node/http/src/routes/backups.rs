@@ -11,7 +11,6 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::access::Caller;
-use crate::backend::backups::Backups;
 use crate::extract::Body;
 use crate::reply::Reply;
 use crate::sse::sse;
@@ -28,12 +27,6 @@ pub(crate) fn routes() -> OpenApiRouter<App> {
         .routes(routes!(restore))
 }
 
-fn backend(app: &App) -> Result<&dyn Backups, ApiError> {
-    app.backend
-        .cluster_backups()
-        .ok_or_else(|| ApiError::not_found("endpoint", "/v1/backups"))
-}
-
 /// List the backups in the repository
 #[utoipa::path(
     get,
@@ -46,7 +39,7 @@ fn backend(app: &App) -> Result<&dyn Backups, ApiError> {
     )
 )]
 async fn list(State(app): State<App>) -> Reply<impl IntoResponse> {
-    Ok(sse(backend(&app)?.list().await?, app.stop.clone()))
+    Ok(sse(app.backend.list_backups().await?, app.stop.clone()))
 }
 
 /// Show the settings and the state of backups
@@ -61,7 +54,7 @@ async fn list(State(app): State<App>) -> Reply<impl IntoResponse> {
     )
 )]
 async fn status(State(app): State<App>) -> Reply<Json<BackupStatus>> {
-    Ok(Json(backend(&app)?.status().await?))
+    Ok(Json(app.backend.backup_status().await?))
 }
 
 /// Create a repository, and back up to it from now on
@@ -77,7 +70,7 @@ async fn status(State(app): State<App>) -> Reply<Json<BackupStatus>> {
     )
 )]
 async fn init(State(app): State<App>, Body(request): Body<InitBackup>) -> Reply<Json<BackupKey>> {
-    Ok(Json(backend(&app)?.init(request).await?))
+    Ok(Json(app.backend.init_backups(request).await?))
 }
 
 /// Change, pause or resume backups
@@ -93,7 +86,7 @@ async fn init(State(app): State<App>, Body(request): Body<InitBackup>) -> Reply<
     )
 )]
 async fn set(State(app): State<App>, Body(request): Body<SetBackup>) -> Reply<Json<BackupStatus>> {
-    Ok(Json(backend(&app)?.set(request).await?))
+    Ok(Json(app.backend.set_backups(request).await?))
 }
 
 /// Make a backup, which continues if the stream is closed
@@ -108,7 +101,7 @@ async fn set(State(app): State<App>, Body(request): Body<SetBackup>) -> Reply<Js
     )
 )]
 async fn run(State(app): State<App>) -> Reply<impl IntoResponse> {
-    Ok(sse(backend(&app)?.run().await?, app.stop.clone()))
+    Ok(sse(app.backend.start_backup().await?, app.stop.clone()))
 }
 
 /// Read the whole repository, and validate the archives of one backup
@@ -127,7 +120,10 @@ async fn verify(
     State(app): State<App>,
     Body(request): Body<SelectBackup>,
 ) -> Reply<impl IntoResponse> {
-    Ok(sse(backend(&app)?.verify(request).await?, app.stop.clone()))
+    Ok(sse(
+        app.backend.start_verification(request).await?,
+        app.stop.clone(),
+    ))
 }
 
 /// Restore a backup
@@ -148,7 +144,7 @@ async fn restore(
     Body(request): Body<RestoreBackup>,
 ) -> Reply<impl IntoResponse> {
     Ok(sse(
-        backend(&app)?.restore(request, caller.name().to_owned()),
+        app.backend.start_restore(request, caller.name().to_owned()),
         app.stop.clone(),
     ))
 }

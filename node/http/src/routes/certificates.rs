@@ -7,7 +7,6 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::access::Caller;
-use crate::backend::certificates::Certificates;
 use crate::extract::Body;
 use crate::reply::Reply;
 use crate::state::App;
@@ -19,12 +18,6 @@ pub(crate) fn routes() -> OpenApiRouter<App> {
         .routes(routes!(remove))
 }
 
-fn backend(app: &App) -> Result<&dyn Certificates, ApiError> {
-    app.backend
-        .dns_certificates()
-        .ok_or_else(|| ApiError::not_found("endpoint", "/v1/certificates"))
-}
-
 /// List the certificates that are ordered with a DNS challenge
 #[utoipa::path(
     get,
@@ -34,7 +27,7 @@ fn backend(app: &App) -> Result<&dyn Certificates, ApiError> {
     responses((status = 200, body = Answer<CertificateView>, description = "The certificates, by name"))
 )]
 async fn list(State(app): State<App>) -> Reply<Json<Answer<CertificateView>>> {
-    Ok(Json(backend(&app)?.list().await?))
+    Ok(Json(app.backend.certificates().await?))
 }
 
 /// Order and renew a certificate with a DNS challenge
@@ -55,7 +48,7 @@ async fn add(
     Body(request): Body<AddCertificate>,
 ) -> Reply<Json<CertificateView>> {
     caller.acts_on(clipped(&request.name));
-    Ok(Json(backend(&app)?.add(request).await?))
+    Ok(Json(app.backend.add_certificate(request).await?))
 }
 
 /// Stop renewing a certificate
@@ -76,5 +69,5 @@ async fn remove(
     Body(request): Body<RemoveCertificate>,
 ) -> Reply<Json<CertificateView>> {
     caller.acts_on(clipped(&request.name));
-    Ok(Json(backend(&app)?.remove(request.name).await?))
+    Ok(Json(app.backend.remove_certificate(request.name).await?))
 }

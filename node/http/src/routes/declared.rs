@@ -29,9 +29,7 @@ pub(crate) fn routes() -> OpenApiRouter<App> {
 /// The backend, if the project's name is valid.
 fn projects<'a>(app: &'a App, name: &str) -> Result<&'a dyn Projects, ApiError> {
     starling_request::check_project_name(name)?;
-    app.backend
-        .declarations()
-        .ok_or_else(|| ApiError::new(codes::NOT_FOUND, "this server stores no declarations"))
+    Ok(&*app.backend)
 }
 
 /// Packs the files of a revision for the content store, if there are any.
@@ -110,7 +108,7 @@ async fn show(State(app): State<App>, Segment(project): Segment) -> Reply<Json<D
     responses(
         (status = 200, body = DeclaredProject, description = "The state of each service and schedule"),
         (status = 413, body = ApiError, description = "Larger than 16 MiB"),
-        (status = 422, body = ApiError, description = "A job is invalid or can never run, or a member runs an older version"),
+        (status = 422, body = ApiError, description = "A job is invalid or can never run"),
     )
 )]
 async fn declare(

@@ -1,11 +1,12 @@
 //! Plans and applies pasted files, takes projects down, and exports jobs.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use futures::{StreamExt, stream};
+use parking_lot::Mutex;
 use starling_api::{
     ApiError, CheckRequest, Checked, ClientError, DeployEvent, DeployEventKind, DeployRequest,
     JobFileView, PlanView, codes,
@@ -63,8 +64,10 @@ async fn check(
     caller: Caller,
     LargeBody(request, _memory): LargeBody<CheckRequest>,
 ) -> Reply<Json<Checked>> {
-    let (mut checks, mut checked) = (Checks::new(&app, &caller), Checked::default());
-    checked.jobs = request.jobs.len();
+    let mut checks = Checks::new(&app, &caller);
+    let mut checked = Checked {
+        jobs: request.jobs.len(),
+    };
     let mut proposal = Proposal::default();
     for (at, job) in request.jobs.into_iter().enumerate() {
         let spec = spec_from_request(job).map_err(|error| about_job(at, error))?;
@@ -106,9 +109,7 @@ async fn check(
     }
     proposal.updates = rollout.updates.into_iter().collect();
     proposal.quotas = rollout.quotas;
-    if let Some(backend) = app.backend.declarations() {
-        backend.check(proposal).await?;
-    }
+    app.backend.check_rollout(proposal).await?;
     Ok(Json(checked))
 }
 
@@ -138,10 +139,7 @@ async fn plan(
     source.prepare_files().await.map_err(api_error)?;
     let warnings = Mutex::new(Vec::new());
     let progress = |event: DeployEvent| {
-        warnings
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(event.text);
+        warnings.lock().push(event.text);
     };
     let deployer = Deployer {
         client: &operation.client,
@@ -150,9 +148,7 @@ async fn plan(
     let plan = make_plan(deployer, &mut source, prune, false)
         .await
         .map_err(api_error)?;
-    let warnings = warnings
-        .into_inner()
-        .unwrap_or_else(PoisonError::into_inner);
+    let warnings = warnings.into_inner();
     Ok(Json(plan.view(&source, warnings)))
 }
 
@@ -258,10 +254,9 @@ async fn down(
 )]
 async fn file(State(app): State<App>, Segment(id): Segment) -> Reply<Json<JobFileView>> {
     let job = app.backend.job(id.parse()?, false).await?;
-    let mut view = JobFileView::default();
-    view.text =
-        export::job_file(job.spec).map_err(|error| ApiError::internal(error.to_string()))?;
-    Ok(Json(view))
+    Ok(Json(JobFileView {
+        text: export::job_file(job.spec).map_err(|error| ApiError::internal(error.to_string()))?,
+    }))
 }
 
 /// Admits an operation and parses its file.

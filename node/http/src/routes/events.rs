@@ -100,7 +100,7 @@ async fn may_see_command(app: &App, caller: &Caller, event: &Event) -> bool {
     }
 }
 
-/// Removes the command from the message of an `exec` event. Stored events and those of older nodes have only this text.
+/// Removes the command from the message of an `exec` event. Stored events have only this text.
 fn without_command(message: &str) -> String {
     match message.rsplit_once("` in task ") {
         Some((_, rest)) => format!("running a command in task {rest}"),

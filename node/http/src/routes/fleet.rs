@@ -7,13 +7,13 @@ use starling_api::fleet::{
     FollowRequest, FollowView, ImageCheck, ImageQuery, LabelChange, NodeLabels, Promotion,
     PullImages, UpgradeRequest, UpgradeView,
 };
-use starling_api::{Answer, ApiError, Changed, codes};
+use starling_api::{Answer, ApiError, Changed};
 use starling_request::{check_project_name, spec_from_request};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::access::{Caller, Checks};
-use crate::backend::fleet::{Delegate, Fleet};
+use crate::backend::fleet::Delegate;
 use crate::backend::projects::about_job;
 use crate::extract::{Body, LargeBody, Segment};
 use crate::reply::Reply;
@@ -31,15 +31,6 @@ pub(crate) fn routes() -> OpenApiRouter<App> {
         .routes(routes!(label_node))
         .routes(routes!(show_upgrade, begin_upgrade))
         .routes(routes!(halt_upgrade))
-}
-
-fn fleet(app: &App) -> Result<&dyn Fleet, ApiError> {
-    app.backend.fleet().ok_or_else(|| {
-        ApiError::new(
-            codes::NOT_FOUND,
-            "this server updates neither images nor nodes",
-        )
-    })
 }
 
 fn delegate(caller: &Caller) -> Delegate {
@@ -65,7 +56,7 @@ async fn promote_job(
     Segment(id): Segment,
     Body(request): Body<Promotion>,
 ) -> Reply<Json<Changed>> {
-    Ok(Json(fleet(&app)?.promote(id.parse()?, request.all).await?))
+    Ok(Json(app.backend.promote(id.parse()?, request.all).await?))
 }
 
 /// Compare the images of services and schedules with their registries
@@ -91,7 +82,7 @@ async fn check_images(
         query.project.as_ref().is_none_or(|it| it == project) && caller.may_use(project)
     };
     Ok(sse(
-        fleet(&app)?.check_images(Box::new(is_wanted)).await?,
+        app.backend.check_images(Box::new(is_wanted)).await?,
         app.stop.clone(),
     ))
 }
@@ -123,7 +114,7 @@ async fn pull_images(
             .map_err(|error| about_job(at, error))?;
         specs.push(spec);
     }
-    Ok(sse(fleet(&app)?.pull_images(specs), app.stop.clone()))
+    Ok(sse(app.backend.pull_images(specs), app.stop.clone()))
 }
 
 /// List the projects that follow a repository
@@ -134,7 +125,7 @@ async fn pull_images(
     )
 )]
 async fn list_follows(State(app): State<App>, caller: Caller) -> Reply<Json<Answer<FollowView>>> {
-    let mut follows = fleet(&app)?.follows().await?;
+    let mut follows = app.backend.follows().await?;
     follows.retain(|it| caller.may_use(&it.project));
     Ok(Json(Answer::complete(follows)))
 }
@@ -148,7 +139,7 @@ async fn list_follows(State(app): State<App>, caller: Caller) -> Reply<Json<Answ
     request_body = FollowRequest,
     responses(
         (status = 200, body = FollowView, description = "The settings are stored"),
-        (status = 422, body = ApiError, description = "A setting is invalid, or a member runs an older version"),
+        (status = 422, body = ApiError, description = "A setting is invalid"),
     )
 )]
 async fn follow_repository(
@@ -159,7 +150,7 @@ async fn follow_repository(
 ) -> Reply<Json<FollowView>> {
     check_project_name(&project)?;
     Ok(Json(
-        fleet(&app)?
+        app.backend
             .follow(project, Some(request), delegate(&caller))
             .await?,
     ))
@@ -180,9 +171,7 @@ async fn unfollow_repository(
     Segment(project): Segment,
 ) -> Reply<Json<FollowView>> {
     Ok(Json(
-        fleet(&app)?
-            .follow(project, None, delegate(&caller))
-            .await?,
+        app.backend.follow(project, None, delegate(&caller)).await?,
     ))
 }
 
@@ -204,7 +193,7 @@ async fn label_node(
     Segment(id): Segment,
     Body(change): Body<LabelChange>,
 ) -> Reply<Json<NodeLabels>> {
-    Ok(Json(fleet(&app)?.label(id, change).await?))
+    Ok(Json(app.backend.label(id, change).await?))
 }
 
 /// Get the state of the latest upgrade
@@ -216,7 +205,7 @@ async fn label_node(
     )
 )]
 async fn show_upgrade(State(app): State<App>) -> Reply<Json<UpgradeView>> {
-    Ok(Json(fleet(&app)?.upgrade().await?))
+    Ok(Json(app.backend.upgrade().await?))
 }
 
 /// Upgrade all nodes, one at a time
@@ -236,7 +225,7 @@ async fn begin_upgrade(
     Body(request): Body<UpgradeRequest>,
 ) -> Reply<Json<UpgradeView>> {
     caller.acts_on(Vec::from_iter(request.packages.keys().map(String::as_str)).join(", "));
-    Ok(Json(fleet(&app)?.begin_upgrade(request).await?))
+    Ok(Json(app.backend.begin_upgrade(request).await?))
 }
 
 /// Halt the latest upgrade
@@ -249,7 +238,7 @@ async fn begin_upgrade(
 )]
 async fn halt_upgrade(State(app): State<App>, caller: Caller) -> Reply<Json<UpgradeView>> {
     Ok(Json(
-        fleet(&app)?
+        app.backend
             .halt_upgrade(format!("{} cancelled it", caller.name()))
             .await?,
     ))

@@ -211,14 +211,12 @@ pub(crate) async fn logs(
         tail: params.tail,
         follow: params.follow,
     };
-    let mut options = LogOptions::default();
-    options.previous = params.previous;
-    options.since_ms = params.since_ms;
-    options.timestamps = params.timestamps;
-    let logs = app
-        .backend
-        .job_logs_with(id.parse()?, wanted, options)
-        .await?;
+    let options = LogOptions {
+        previous: params.previous,
+        since_ms: params.since_ms,
+        timestamps: params.timestamps,
+    };
+    let logs = app.backend.job_logs(id.parse()?, wanted, options).await?;
     Ok(sse(logs, app.stop.clone()))
 }
 

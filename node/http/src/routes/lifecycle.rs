@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use serde::Deserialize;
-use starling_api::{ApiError, Changed, JobSummary, NodeRef, codes};
+use starling_api::{ApiError, Changed, JobSummary, NodeRef};
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -74,14 +74,7 @@ async fn restart_task(State(app): State<App>, Segment(id): Segment) -> Reply<Jso
     )
 )]
 async fn remove_job(State(app): State<App>, Segment(id): Segment) -> Reply<Json<JobSummary>> {
-    let unsupported = || ApiError::new(codes::IMPOSSIBLE, "this server cannot delete jobs");
-    Ok(Json(
-        app.backend
-            .problems()
-            .ok_or_else(unsupported)?
-            .remove_job(id.parse()?)
-            .await?,
-    ))
+    Ok(Json(app.backend.remove_job(id.parse()?).await?))
 }
 
 #[derive(Deserialize, IntoParams)]

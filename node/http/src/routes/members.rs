@@ -93,6 +93,5 @@ fn describe(change: &TrustChange) -> String {
         TrustChange::CreateRecoveryKey { .. } => "print recovery key".to_owned(),
         TrustChange::Enable { .. } => "enable".to_owned(),
         TrustChange::Lock { .. } => "lock".to_owned(),
-        _ => String::new(),
     }
 }

@@ -16,17 +16,7 @@ use crate::state::App;
     responses((status = 200, body = ClusterStatus, description = "The status"))
 )]
 pub(crate) async fn show(State(app): State<App>) -> Reply<Json<ClusterStatus>> {
-    let backend = &app.backend;
-    if let Some(problems) = backend.problems() {
-        return Ok(Json(problems.status().await?));
-    }
-    let (nodes, jobs, volumes) =
-        futures::try_join!(backend.nodes(), backend.jobs(), backend.volume_status())?;
-    Ok(Json(ClusterStatus::new(
-        &nodes.items,
-        &jobs,
-        &volumes.items,
-    )))
+    Ok(Json(app.backend.status().await?))
 }
 
 /// List floating addresses with their holders and candidates
@@ -38,8 +28,5 @@ pub(crate) async fn show(State(app): State<App>) -> Reply<Json<ClusterStatus>> {
     responses((status = 200, body = Answer<AddressView>, description = "The addresses"))
 )]
 pub(crate) async fn addresses(State(app): State<App>) -> Reply<Json<Answer<AddressView>>> {
-    Ok(Json(match app.backend.problems() {
-        Some(backend) => backend.addresses().await?,
-        None => Answer::complete(Vec::new()),
-    }))
+    Ok(Json(app.backend.addresses().await?))
 }

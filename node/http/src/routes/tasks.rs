@@ -128,10 +128,11 @@ pub(crate) async fn logs(
     Params(params): Params<LogParams>,
 ) -> Reply<Response> {
     let task: TaskRef = id.parse()?;
-    let mut options = LogOptions::default();
-    options.previous = params.previous;
-    options.since_ms = params.since_ms;
-    options.timestamps = params.timestamps;
+    let options = LogOptions {
+        previous: params.previous,
+        since_ms: params.since_ms,
+        timestamps: params.timestamps,
+    };
     if options == LogOptions::default() {
         let chunks = app.backend.logs(task, params.tail, params.follow).await?;
         return Ok(sse(chunks, app.stop.clone()).into_response());
@@ -144,7 +145,7 @@ pub(crate) async fn logs(
         tail: params.tail,
         follow: params.follow,
     };
-    let entries = app.backend.job_logs_with(task.job, wanted, options).await?;
+    let entries = app.backend.job_logs(task.job, wanted, options).await?;
     let entries = entries.and_then(|mut entry: LogEntry| {
         std::future::ready(entry.log.problem.take().map_or(Ok(entry), Err))
     });

@@ -9,7 +9,6 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::backend::usage::Usage;
 use crate::extract::{Params, Segment};
 use crate::reply::Reply;
 use crate::state::App;
@@ -29,14 +28,13 @@ struct UsageParams {
 }
 
 /// The backend and the hours, if they are valid.
-fn checked<'a>(app: &'a App, params: &UsageParams) -> Result<(&'a dyn Usage, u32), ApiError> {
+fn hours(params: &UsageParams) -> Result<u32, ApiError> {
     let hours = params.hours.unwrap_or(24);
     if !(1..=MAX_HOURS).contains(&hours) {
         let remedy = format!("specify 1 to {MAX_HOURS}");
         return Err(ApiError::invalid("hours", "out of range", remedy));
     }
-    let missing = || ApiError::not_found("endpoint", "usage");
-    Ok((app.backend.usage_history().ok_or_else(missing)?, hours))
+    Ok(hours)
 }
 
 /// Get the history of a job's CPU, memory, requests and latency
@@ -55,8 +53,8 @@ async fn of_job(
     Segment(id): Segment,
     Params(params): Params<UsageParams>,
 ) -> Reply<Json<UsageHistory>> {
-    let (backend, hours) = checked(&app, &params)?;
-    Ok(Json(backend.of_job(id.parse()?, hours).await?))
+    let hours = hours(&params)?;
+    Ok(Json(app.backend.job_usage(id.parse()?, hours).await?))
 }
 
 /// Get the history of a node's CPU, memory, requests and latency
@@ -73,6 +71,6 @@ async fn of_node(
     Segment(id): Segment,
     Params(params): Params<UsageParams>,
 ) -> Reply<Json<UsageHistory>> {
-    let (backend, hours) = checked(&app, &params)?;
-    Ok(Json(backend.of_node(id, hours).await?))
+    let hours = hours(&params)?;
+    Ok(Json(app.backend.node_usage(id, hours).await?))
 }

@@ -51,11 +51,13 @@ async fn access(
     caller: Caller,
     Params(params): Params<AccessParams>,
 ) -> Json<AccessView> {
-    let mut view = AccessView::default();
-    view.user = caller.name().to_owned();
-    view.access = match caller.require_admin_node() {
-        Ok(()) => caller.user().access.clone(),
-        Err(_) => UserRole::Viewer.into(),
+    let mut view = AccessView {
+        user: caller.name().to_owned(),
+        access: match caller.require_admin_node() {
+            Ok(()) => caller.user().access.clone(),
+            Err(_) => UserRole::Viewer.into(),
+        },
+        nodes: Vec::new(),
     };
     if let Some(authority) = &app.authority {
         let known: Vec<_> = params.nodes.split(',').take(MAX_API_NODES).collect();

@@ -12,12 +12,15 @@ async fn requests_reach_the_backend_with_their_defaults() {
     assert_eq!(client.retry_job(&job).await.unwrap().tasks, 1);
     assert_eq!(client.renew_job(&job).await.unwrap().keep_alive_ms, 30_000);
     client.scale_pool(&job, 0, vec![4, 1, 4]).await.unwrap();
-    let mut launch = LaunchRequest::default();
-    (launch.command, launch.epoch) = (vec!["true".into()], Some(2));
+    let launch = LaunchRequest {
+        command: vec!["true".into()],
+        epoch: Some(2),
+        ..LaunchRequest::default()
+    };
     assert_eq!(client.launch_task(&task, &launch).await.unwrap().task, task);
     let decline = DeclineRequest::default();
     client.decline_task(&task, &decline).await.unwrap();
-    let calls = server.backend.calls.lock().unwrap().clone();
+    let calls = server.backend.calls.lock().clone();
     assert_eq!(
         calls,
         ["scale 0 [1, 4]", "launch Some(2) true", "decline None 5s"]
@@ -33,7 +36,7 @@ async fn a_long_poll_asks_the_backend_until_it_has_an_answer() {
     let query = OfferQuery::new(20_000, vec![7, 2]);
     let found = client.offers(&job, &query).await.unwrap();
     assert_eq!(found.offers[0].task, format!("{JOB}.3"));
-    let calls = server.backend.calls.lock().unwrap().clone();
+    let calls = server.backend.calls.lock().clone();
     assert_eq!(
         calls,
         ["offers 0 []", "offers 1000 [2, 7]", "offers 1000 [2, 7]"]
@@ -68,5 +71,5 @@ async fn errors_name_the_invalid_field() {
             "{request}"
         );
     }
-    assert!(server.backend.calls.lock().unwrap().is_empty());
+    assert!(server.backend.calls.lock().is_empty());
 }

@@ -43,7 +43,7 @@ async fn server() -> Server {
     let client = Client::unix(listeners.socket());
     let backend = Arc::new(FakeBackend::default());
     let stop = CancellationToken::new();
-    let serving = tokio::spawn(listeners.serve(Arc::clone(&backend), stop.clone()));
+    let serving = tokio::spawn(listeners.serve(backend.clone(), stop.clone()));
     Server {
         directory,
         backend,
@@ -97,7 +97,7 @@ async fn each_endpoint_answers() {
     };
     let submitted = client.submit(&request).await.unwrap();
     assert_eq!((submitted.job.as_str(), submitted.tasks), (&*id, 3));
-    assert_eq!(server.backend.submitted.lock().unwrap()[0].count, 3);
+    assert_eq!(server.backend.submitted.lock()[0].count, 3);
     let jobs = client.jobs().await.unwrap();
     assert_eq!((jobs.items.len(), jobs.silent.len()), (1, 1));
     assert_eq!(client.job(&id[..3]).await.unwrap(), samples::detail());
@@ -152,7 +152,7 @@ async fn each_endpoint_answers() {
     let drain = client.drain("attic", Some(Duration::from_secs(2))).await;
     assert!(drain.unwrap().draining);
     assert!(!client.undrain("777").await.unwrap().draining);
-    let drained = server.backend.drained.lock().unwrap().clone();
+    let drained = server.backend.drained.lock().clone();
     assert_eq!(
         drained[0],
         ("attic".into(), true, Some(Duration::from_secs(2)))
@@ -266,7 +266,7 @@ async fn bad_requests_name_the_field() {
         assert_eq!((got, error.code.as_str()), (status, code), "{body}");
         assert_eq!(error.field.as_deref(), field, "{body}: {error}");
     }
-    assert!(server.backend.submitted.lock().unwrap().is_empty());
+    assert!(server.backend.submitted.lock().is_empty());
 }
 
 #[tokio::test]

@@ -1,9 +1,9 @@
 //! Roles, TLS and audit records, with a fake membership log.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use starling_api::authority::{Authority, Pending, Proof};
 use starling_api::{
@@ -34,15 +34,18 @@ impl Authority for FakeAuthority {
     }
 
     fn authenticate(&self, proof: &Proof) -> Option<UserView> {
-        let mut user = UserView::default();
-        (user.name, user.kind) = ("alice".into(), CredentialKind::Token);
+        let mut user = UserView {
+            name: "alice".into(),
+            kind: CredentialKind::Token,
+            ..UserView::default()
+        };
         (user.access.role, user.access.projects) = (self.role, vec!["shop".into()]);
         let matches = matches!(proof, Proof::TokenHash(hash) if hash[..] == Sha256::digest(self.token.secret())[..]);
         (matches && !self.is_revoked.load(Ordering::SeqCst)).then_some(user)
     }
 
     fn record(&self, record: AuditRecord) {
-        self.records.lock().unwrap().push(record);
+        self.records.lock().push(record);
     }
 
     fn api_nodes(&self, _: &[&str]) -> Vec<ApiNode> {
@@ -96,8 +99,7 @@ async fn server_of(role: UserRole) -> (Server, Arc<FakeAuthority>) {
     });
     let client = Client::unix(listeners.socket());
     let (backend, stop) = (Arc::new(FakeBackend::default()), CancellationToken::new());
-    let serving =
-        listeners.serve_users(Arc::clone(&backend), Some(authority.clone()), stop.clone());
+    let serving = listeners.serve_users(backend.clone(), Some(authority.clone()), stop.clone());
     let serving = tokio::spawn(serving);
     let server = Server {
         directory,
@@ -306,7 +308,7 @@ async fn a_worker_changes_only_itself_and_the_refusal_is_recorded() {
     authority.is_worker.store(true, Ordering::SeqCst);
     let error = refused(server.client.stop_job("web").await);
     assert!(error.remedy.unwrap().contains("on an admin node"));
-    let record = authority.records.lock().unwrap().remove(0);
+    let record = authority.records.lock().remove(0);
     assert!(record.user.starts_with("unix:"), "{record:?}");
     assert_eq!(
         [record.action, record.object, record.result],
@@ -404,7 +406,7 @@ async fn refused_plans_are_recorded() {
         let mut request = starling_api::DeployRequest::new(service(keys));
         request.project = Some(project.into());
         assert_eq!(refused(client.plan(&request).await).code, code, "{keys}");
-        let record = authority.records.lock().unwrap().pop().unwrap();
+        let record = authority.records.lock().pop().unwrap();
         assert_eq!(
             [record.action, record.object, record.result],
             ["plan file", project, code]

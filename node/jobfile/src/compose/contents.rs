@@ -47,7 +47,8 @@ fn declared(
     problems: &mut Problems,
 ) -> FileEntry {
     let path = format!("{}.{}", kind.key(), definition.key.text);
-    let (mut entry, before) = (FileEntry::default(), problems.errors.len());
+    let before = problems.errors.len();
+    let mut entry = FileEntry::default();
     let mut sources = 0;
     problems.section(&definition.node, &path, |key, node, problems| {
         let at = node.line;

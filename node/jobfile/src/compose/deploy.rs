@@ -186,7 +186,7 @@ fn placement(job: &mut JobRequest, node: &Node, problems: &mut Problems) {
                 for node in super::merge::one_or_more(node) {
                     let text = scalar(node)?;
                     match constraint(&text) {
-                        Ok(Some(constraint)) => job.constraints.push(constraint),
+                        Ok(Some(constraint)) => job.add_constraints([constraint]),
                         Ok(None) => problems.warn(node.line, format!(
                             "`{text}` has no effect: Swarm's roles have no counterpart; to choose nodes, use node.hostname or node.labels.NAME"
                         )),

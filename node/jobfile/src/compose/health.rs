@@ -7,7 +7,8 @@ use super::read::{boolean, number, scalar, span, texts};
 use super::yaml::{Fault, Node, Value};
 
 pub(super) fn healthcheck(node: &Node, problems: &mut Problems) -> HealthRequest {
-    let (mut health, mut is_disabled) = (HealthRequest::default(), false);
+    let mut is_disabled = false;
+    let mut health = HealthRequest::default();
     problems.section(node, "healthcheck", |key, node, _| {
         match key {
             "test" => health.test = test(node)?,

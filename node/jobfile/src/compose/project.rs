@@ -190,8 +190,7 @@ fn services<'a>(
         job.project.clone_from(&context.project);
         job.image
             .get_or_insert_with(|| build::image_name(project, &service.key.text));
-        job.constraints
-            .extend(asked.on.map(|on| format!("name={on}")));
+        job.add_constraints(asked.on.map(|on| format!("name={on}")));
         if let Some(node) = service.node.get("volumes") {
             service.local = mounts::mount(job, node, &volumes, context, problems);
         }

@@ -286,7 +286,7 @@ fn field(
         "devices" => job.devices = host_devices(node, problems)?,
         "group_add" => job.groups = texts(node)?,
         "sysctls" => job.sysctls = pairs(node, |_, _| None)?.into_iter().collect(),
-        "platform" => job.constraints.extend(platform(node)?),
+        "platform" => job.add_constraints(platform(node)?),
         "container_name" => {
             service.aliases.push(scalar(node)?);
             let text = "`container_name` only sets a network alias: containers are named PROJECT-SERVICE-NUMBER";
@@ -301,20 +301,7 @@ fn field(
                 job.add_address(text);
             }
         }
-        "x-update" => {
-            let mut keys = json(node);
-            for number in ["canary", "promote"] {
-                if let Some(value) = keys.get_mut(number)
-                    && let Some(parsed) = value.as_str().and_then(|it| it.parse::<u32>().ok())
-                {
-                    *value = parsed.into();
-                }
-            }
-            let keys = serde_json::from_value(keys);
-            job.add_update_keys(
-                keys.map_err(|error| Fault::new(node.line, format!("`x-update`: {error}")))?,
-            );
-        }
+        "x-update" => super::update::stages(job, node)?,
         "x-publish" => {
             for text in texts(node)? {
                 let published = text.parse::<starling_spec::Publish>();
@@ -349,7 +336,7 @@ fn field(
 }
 
 /// Converts a value that has only strings and booleans.
-fn json(node: &Node) -> serde_json::Value {
+pub(super) fn json(node: &Node) -> serde_json::Value {
     match &node.value {
         Value::Null => serde_json::Value::Null,
         Value::Scalar(text) => text

@@ -1,10 +1,11 @@
-//! `deploy.update_config`: the rolling update settings of a service.
+//! `deploy.update_config` and `x-update`: the rolling update settings of a service.
 
-use starling_api::{JobRequest, Quantity, UpdateFailure, UpdateOrder};
+use starling_api::{JobRequest, Quantity, UpdateFailure, UpdateOrder, UpdateRequest};
 use starling_spec::job::MAX_COUNT;
 
 use super::problems::Problems;
 use super::read::{number, scalar, span};
+use super::service::json;
 use super::yaml::{Fault, Node};
 
 pub(super) fn update_config(job: &mut JobRequest, node: &Node, problems: &mut Problems) {
@@ -45,4 +46,35 @@ pub(super) fn update_config(job: &mut JobRequest, node: &Node, problems: &mut Pr
     let millis = |span: &Quantity| span.long_millis("update.watch").unwrap_or_default();
     update.watch = spans.into_iter().max_by_key(millis);
     job.update = Some(update);
+}
+
+/// Reads `x-update`, which has the keys that Compose lacks.
+pub(super) fn stages(job: &mut JobRequest, node: &Node) -> Result<(), Fault> {
+    let mut keys = json(node);
+    for number in ["canary", "promote"] {
+        if let Some(value) = keys.get_mut(number)
+            && let Some(parsed) = value.as_str().and_then(|text| text.parse::<u32>().ok())
+        {
+            *value = parsed.into();
+        }
+    }
+    let mut names = keys.as_object().into_iter().flat_map(|table| table.keys());
+    if let Some(name) =
+        names.find(|name| !["canary", "waves", "promote", "pull"].contains(&name.as_str()))
+    {
+        let text = format!(
+            "`x-update`: unknown field `{name}`, expected one of `canary`, `waves`, `promote`, `pull`"
+        );
+        return Err(Fault::new(node.line, text));
+    }
+    let stages: UpdateRequest = serde_json::from_value(keys)
+        .map_err(|error| Fault::new(node.line, format!("`x-update`: {error}")))?;
+    if stages != UpdateRequest::default() {
+        let update = job.update.get_or_insert_default();
+        update.canary = stages.canary;
+        update.waves = stages.waves;
+        update.promote = stages.promote;
+        update.pull = stages.pull;
+    }
+    Ok(())
 }

@@ -92,8 +92,18 @@ pub(super) fn apply<'a>(objects: &Objects<'a>, route: &Object<'a>, pods: &mut [P
         };
     }
     for rule in route.spec().get("rules").items() {
-        let mut options = RouteRequest::default();
-        options.https_only = !listeners.has_http;
+        let mut options = RouteRequest {
+            https_only: !listeners.has_http,
+            publish: String::new(),
+            path_match: None,
+            allow: Vec::new(),
+            basic_auth: None,
+            forward_auth: None,
+            strip_prefix: Vec::new(),
+            request_headers: Default::default(),
+            response_headers: Default::default(),
+            protocol: None,
+        };
         let Some(strips) = filters(rule.get("filters"), &mut options) else {
             rule.get("matches").accept();
             continue;

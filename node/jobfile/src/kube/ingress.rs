@@ -338,9 +338,11 @@ fn nginx_annotations<'a>(
         route.basic_auth = Some(auth);
     }
     if let Some(url) = get("auth-url").text() {
-        let mut auth = ForwardAuthRequest::default();
-        auth.url = url.to_owned();
-        auth.response_headers = list(get("auth-response-headers"));
+        let mut auth = ForwardAuthRequest {
+            url: url.to_owned(),
+            response_headers: list(get("auth-response-headers")),
+            request_headers: Vec::new(),
+        };
         if let Some(page) = get("auth-signin").text() {
             let known = SIGN_IN_VARIABLES
                 .iter()

@@ -196,11 +196,14 @@ pub(super) fn sources(
                 count if count == all.len() => file.text.to_owned(),
                 _ => rewritten(kept.into_iter(), &budget)?,
             };
-            let mut source = SourceFile::default();
-            source.text = if file.origin.stored_by.is_some() {
-                text
-            } else {
-                without_secrets(&text, &budget)?
+            let mut source = SourceFile {
+                text: if file.origin.stored_by.is_some() {
+                    text
+                } else {
+                    without_secrets(&text, &budget)?
+                },
+                name: String::new(),
+                context: None,
             };
             file.name
                 .rsplit('/')

@@ -316,7 +316,7 @@ fn collect(
         if !root.take(0) {
             break;
         }
-        job.constraints.extend(
+        job.add_constraints(
             root.origin()
                 .context
                 .on

@@ -133,7 +133,7 @@ impl World {
             .unwrap_or_default()
         {
             match action {
-                AddressAction::Report(text) => self.remark(&text),
+                AddressAction::Report(_, text) => self.remark(&text),
                 AddressAction::Run(address, _, Operation::Probe(to)) => {
                     self.probe_lan(at, address, to)
                 }

@@ -18,10 +18,9 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::inventory::NodeInventory;
+use super::not_set_up;
 use super::progress::{Progress, report};
-use super::{FIRST_PROTOCOL, not_set_up};
 use crate::Cluster;
-use crate::sharing::outdated;
 
 /// Maximum time without an item of a stream.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -108,23 +107,6 @@ impl Cluster {
         }
     }
 
-    async fn require_backups(&self, node: NodeId) -> Result<(), ApiError> {
-        match self
-            .local
-            .read(|it| outdated(it, FIRST_PROTOCOL))
-            .await?
-            .iter()
-            .find(|it| it.id == node.to_string())
-        {
-            Some(node) => Err(ApiError::new(
-                codes::IMPOSSIBLE,
-                format!("{} runs a version without backups", node.label()),
-            )
-            .with_remedy("upgrade that node")),
-            None => Ok(()),
-        }
-    }
-
     pub(super) async fn operate_on(
         &self,
         node: NodeId,
@@ -133,7 +115,6 @@ impl Cluster {
         if node == self.net.node() {
             return Ok(self.operate(operation));
         }
-        self.require_backups(node).await?;
         subscribe(&self.net, node, &Work(operation))
             .await
             .map(|it| until_silent(it, SILENCE_TIMEOUT, "the node"))
@@ -203,7 +184,6 @@ impl Cluster {
         if node == self.net.node() {
             return Ok(self.local.volume_transfers.stream(volumes, copies_all));
         }
-        self.require_backups(node).await?;
         subscribe(
             &self.net,
             node,
@@ -228,7 +208,6 @@ impl Cluster {
                 .await
                 .map_err(|cause| ApiError::new(codes::STORAGE, cause));
         }
-        self.require_backups(node).await?;
         ask(&self.net, node, &HasData(volume)).await
     }
 

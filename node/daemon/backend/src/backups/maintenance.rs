@@ -15,7 +15,6 @@ use starling_volumes::PieceReader;
 use tokio::sync::mpsc;
 
 use super::calls::feed;
-use super::lock;
 use super::progress::Progress;
 use crate::Cluster;
 
@@ -91,7 +90,7 @@ impl Cluster {
     async fn listing(&self, repository: &Repository) -> Result<Listing, BackupError> {
         let (snapshots, mut unreadable) = (repository.snapshots().await?, Vec::new());
         let (mut cached, mut all) = (
-            lock(&self.local.backups.0.manifests).clone(),
+            self.local.backups.0.manifests.lock().clone(),
             BTreeMap::new(),
         );
         for Snapshot { id, run, .. } in snapshots.iter().filter(|it| it.part == Part::Manifest) {
@@ -121,7 +120,7 @@ impl Cluster {
         }
         let mut backups = Vec::from_iter(all.values().flatten().cloned());
         backups.sort_by_key(|it| it.0.at_ms);
-        *lock(&self.local.backups.0.manifests) = all;
+        *self.local.backups.0.manifests.lock() = all;
         Ok(Listing {
             snapshots,
             backups,
@@ -135,16 +134,16 @@ impl Cluster {
         progress: &Progress,
     ) -> Result<BackupResult, ApiError> {
         progress.step("reading the manifests", 0);
-        let (listing, mut result) = (
-            self.listing(&self.repository(settings.access, false)?)
-                .await?,
-            BackupResult::default(),
-        );
-        (result.backups, result.problems) = (
-            listing.backups.into_iter().map(|it| it.1).collect(),
-            listing.unreadable,
-        );
-        Ok(result)
+        let listing = self
+            .listing(&self.repository(settings.access, false)?)
+            .await?;
+        Ok(BackupResult {
+            backups: listing.backups.into_iter().map(|it| it.1).collect(),
+            problems: listing.unreadable,
+            restored: Vec::new(),
+            notes: Vec::new(),
+            users: Vec::new(),
+        })
     }
 
     async fn note_check(&self, settings: &Settings, damage: Option<String>) {
@@ -282,7 +281,7 @@ impl Cluster {
             self.repository(settings.access.clone(), false)?,
         );
         progress.step("reading the whole repository", 0);
-        lock(&self.local.backups.0.manifests).clear();
+        self.local.backups.0.manifests.lock().clear();
         let check = async {
             repository.check((1, 1)).await?;
             let listing = self.listing(&repository).await?;

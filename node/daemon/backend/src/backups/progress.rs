@@ -1,14 +1,13 @@
 //! The progress of an operation on backups, as a stream for its client.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use starling_api::{ApiError, BackupProgress, BackupResult, ItemStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-
-use super::lock;
 
 /// Interval between reports, which are also signs of life.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -20,16 +19,16 @@ pub(super) struct Progress(Arc<Mutex<BackupProgress>>);
 impl Progress {
     /// `total` is 0 if it is unknown.
     pub(super) fn step(&self, step: impl Into<String>, total: u64) {
-        let mut progress = lock(&self.0);
+        let mut progress = self.0.lock();
         (progress.step, progress.bytes, progress.total) = (step.into(), 0, total);
     }
 
     pub(super) fn add(&self, bytes: usize) {
-        lock(&self.0).bytes += bytes as u64;
+        self.0.lock().bytes += bytes as u64;
     }
 
     pub(super) fn current(&self) -> BackupProgress {
-        lock(&self.0).clone()
+        self.0.lock().clone()
     }
 }
 

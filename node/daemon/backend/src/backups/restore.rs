@@ -302,9 +302,14 @@ impl Restore<'_> {
                 quota,
             })
             .await?;
-        let mut change = SetProject::default();
-        (change.name, change.isolated) = (project.name.clone(), project.isolated);
-        change.addresses = Some(project.addresses.clone()).filter(|it| !it.is_empty());
+        let change = SetProject {
+            name: project.name.clone(),
+            isolated: project.isolated,
+            addresses: Some(project.addresses.clone()).filter(|it| !it.is_empty()),
+            weight: None,
+            quota: Default::default(),
+            clear_quota: false,
+        };
         self.cluster.change_project(change).await.map(drop)
     }
 
@@ -534,15 +539,15 @@ impl Restore<'_> {
         );
         let present = starling_trust::users::listed(&roster, now);
         for user in &self.manifest.users {
-            let mut request = AddUser::default();
-            (request.name, request.access, request.token) = (
-                user.name.clone(),
-                user.access.clone(),
-                user.kind == CredentialKind::Token,
-            );
-            request.valid_for_ms = user
-                .expires_at_ms
-                .map(|at| at.saturating_sub(now.as_millis()));
+            let request = AddUser {
+                name: user.name.clone(),
+                access: user.access.clone(),
+                token: user.kind == CredentialKind::Token,
+                valid_for_ms: user
+                    .expires_at_ms
+                    .map(|at| at.saturating_sub(now.as_millis())),
+                added_by: String::new(),
+            };
             if request.valid_for_ms != Some(0) && present.iter().all(|it| it.name != user.name) {
                 self.result.users.push(request);
             }

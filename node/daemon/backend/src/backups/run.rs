@@ -15,8 +15,8 @@ use starling_backup::schedule::{Attempt, Outcome, Record, Settings};
 use starling_content::Hold;
 use starling_wire::Digest;
 
+use super::not_set_up;
 use super::progress::Progress;
-use super::{lock, not_set_up};
 use crate::Cluster;
 
 /// The outer error ends the run, and the inner one makes it partial.
@@ -58,7 +58,7 @@ impl Cluster {
     ) -> Result<BackupResult, ApiError> {
         let (service, started_ms) = (&self.local.backups, self.local.date_ms());
         let cancelled = service.0.cancelled.notified();
-        *lock(&service.0.running) = Some(progress.clone());
+        *service.0.running.lock() = Some(progress.clone());
         let record = |outcome: Outcome| Record {
             target: settings.plan.target.clone(),
             complete_ms: matches!(outcome, Outcome::Complete | Outcome::Unmaintained(_))
@@ -122,7 +122,7 @@ impl Cluster {
         tracing::info!(?outcome, "a backup has ended");
         self.local.learn_record(record(outcome)).await;
         service.change(|it| it.interrupted = None).await;
-        *lock(&service.0.running) = None;
+        *service.0.running.lock() = None;
         let mut result = BackupResult::default();
         let Some(view) = committed else {
             return ended.map(|()| result);

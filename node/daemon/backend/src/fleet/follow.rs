@@ -79,31 +79,19 @@ fn convert(request: FollowRequest, user: Delegate) -> Result<Repository, ApiErro
 pub(super) fn views(engine: &Engine, polls: &[FollowView]) -> Vec<FollowView> {
     let table = engine.declarations();
     let view = |follow: &Arc<Follow>| {
-        let (project, settings, mut view) = (
-            &follow.project,
-            follow.repository.clone()?,
-            FollowView::default(),
-        );
-        (view.project, view.user, view.since_ms) =
-            (project.clone(), settings.user, follow.stamp.at.as_millis());
-        let (request, given) = (&mut view.repository, |text: String| {
-            Some(text).filter(|it| !it.is_empty())
-        });
-        (request.url, request.branch, request.path) =
-            (settings.url, given(settings.branch), Some(settings.path));
-        (request.secret, request.every) = (
-            given(settings.secret),
-            Some(Quantity::Text(starling_api::text::span(settings.every_ms))),
-        );
-        view.node = Declarations::poller(project, engine.gossip()).map(|it| node_ref(engine, &it));
-        let is_current = |it: &&FollowView| {
-            (&it.project, it.since_ms, &it.node) == (project, view.since_ms, &view.node)
-        };
+        let project = &follow.project;
+        let settings = follow.repository.clone()?;
+        let since_ms = follow.stamp.at.as_millis();
+        let given = |text: String| Some(text).filter(|text| !text.is_empty());
+        let node =
+            Declarations::poller(project, engine.gossip()).map(|node| node_ref(engine, &node));
+        let is_current =
+            |it: &&FollowView| (&it.project, it.since_ms, &it.node) == (project, since_ms, &node);
         let poll = polls.iter().find(is_current).cloned().unwrap_or_default();
         let updating = table
             .services(Some(project))
             .filter(|it| matches!(table.progress(it), Progress::Updating(_)));
-        view.updating = updating.map(|it| it.name.1.clone()).collect();
+
         // A scheduled pull reports its own failure.
         let applied = table.last_commit(project).map(|it| it.stamp);
         let failed = table
@@ -116,15 +104,26 @@ pub(super) fn views(engine: &Engine, polls: &[FollowView]) -> Vec<FollowView> {
                 )),
                 _ => None,
             });
-        view.commit = poll
-            .commit
-            .or_else(|| table.last_commit(project)?.commit.clone());
-        (view.polled_at_ms, view.error, view.drift) = (
-            poll.polled_at_ms,
-            poll.error.or(failed),
-            table.drift(project),
-        );
-        Some(view)
+        Some(FollowView {
+            project: project.clone(),
+            user: settings.user,
+            since_ms,
+            repository: FollowRequest {
+                url: settings.url,
+                branch: given(settings.branch),
+                path: Some(settings.path),
+                secret: given(settings.secret),
+                every: Some(Quantity::Text(starling_api::text::span(settings.every_ms))),
+            },
+            node,
+            polled_at_ms: poll.polled_at_ms,
+            commit: poll
+                .commit
+                .or_else(|| table.last_commit(project)?.commit.clone()),
+            drift: table.drift(project),
+            updating: updating.map(|service| service.name.1.clone()).collect(),
+            error: poll.error.or(failed),
+        })
     };
     table.follows().filter_map(view).collect()
 }
@@ -274,15 +273,22 @@ impl Cluster {
     }
 
     async fn poll(self, follow: Arc<Follow>, tickets: Tickets) {
-        let (mut polls, mut view) = (Polls::default(), FollowView::default());
+        let mut polls = Polls::default();
         let Some(repository) = &follow.repository else {
             return;
         };
-        (view.project, view.since_ms, view.node) = (
-            follow.project.clone(),
-            follow.stamp.at.as_millis(),
-            Some(self.me.clone()),
-        );
+        let mut view = FollowView {
+            project: follow.project.clone(),
+            since_ms: follow.stamp.at.as_millis(),
+            node: Some(self.me.clone()),
+            repository: Default::default(),
+            user: String::new(),
+            polled_at_ms: None,
+            commit: None,
+            drift: Vec::new(),
+            updating: Vec::new(),
+            error: None,
+        };
         // A node that has just started would not find the running jobs.
         self.local.services.settle().await;
         loop {

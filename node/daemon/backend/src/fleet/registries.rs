@@ -1,10 +1,11 @@
 //! Compares the images of jobs with their registries, and pulls newer ones. One node of each architecture is asked.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use parking_lot::{Mutex, MutexGuard};
 use starling_api::fleet::{Freshness, ImageCheck};
 use starling_api::{ApiError, ItemStream, JobState, codes};
 use starling_engine::Engine;
@@ -29,8 +30,6 @@ const PULLED_TTL: Duration = Duration::from_mins(30);
 const MAX_PULLED: usize = 4_096;
 /// Interval at which the schedules of pulls are checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The first protocol version with lookups.
-const FIRST_PROTOCOL: u32 = 16;
 
 /// The registry's image for each architecture, and whether it differs from the running one.
 type Images = Vec<(ImageId, bool)>;
@@ -45,21 +44,22 @@ type Responses =
 pub struct PulledImages(Arc<Mutex<Waiting>>);
 
 impl PulledImages {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Removes the expired entries, and returns the others.
+    fn current(&self) -> MutexGuard<'_, Waiting> {
+        let mut all = self.0.lock();
         all.retain(|_, it| it.0.elapsed() < PULLED_TTL);
         all
     }
 
     pub(crate) fn get(&self, project: &str, image: &str) -> Images {
-        self.lock()
+        self.current()
             .get(&(project.to_owned(), image.to_owned()))
             .map(|it| it.1.clone())
             .unwrap_or_default()
     }
 
     fn add(&self, project: &str, image: &str, mut images: Images) {
-        let (mut all, key) = (self.lock(), (project.to_owned(), image.to_owned()));
+        let (mut all, key) = (self.current(), (project.to_owned(), image.to_owned()));
         // Another job of the file may run an older image under the same name.
         for (image, differs) in &mut images {
             *differs |= all
@@ -72,7 +72,7 @@ impl PulledImages {
     }
 
     pub(crate) fn forget(&self, project: &str) {
-        self.lock().retain(|key, _| key.0 != project);
+        self.current().retain(|key, _| key.0 != project);
     }
 }
 
@@ -99,7 +99,6 @@ fn nodes_for(
         if let Some((fixed, runtime)) = member
             .fixed
             .and_then(|it| Some((it, it.containers.as_ref()?)))
-            && fixed.protocol >= FIRST_PROTOCOL
         {
             let suits = spec.constraints.iter().all(|it| it.met_by(&fixed.labels));
             by_arch
@@ -212,9 +211,16 @@ impl Cluster {
         running: Option<&Running>,
         (pulls, responses): (bool, &Responses),
     ) -> (ImageCheck, Images) {
-        let (mut check, mut images) = (ImageCheck::default(), Images::new());
-        (check.project, check.name, check.image) =
-            (spec.project.clone(), spec.name.clone(), image.to_owned());
+        let mut images = Images::new();
+        let mut check = ImageCheck {
+            project: spec.project.clone(),
+            name: spec.name.clone(),
+            image: image.to_owned(),
+            state: Default::default(),
+            latest: None,
+            is_on_node: false,
+            errors: Vec::new(),
+        };
         let recorded = running.and_then(|it| it.spec.containers().find(|it| it.image == image));
         let recorded = recorded.map_or(&[][..], |it| &it.resolved.ids);
         let (wanted, hosts) = (
@@ -228,7 +234,8 @@ impl Cluster {
             .unwrap_or_default();
         if nodes.is_empty() {
             check.errors.push(
-                "no reachable node meets the job's constraints, has a container runtime and runs 0.4.0 or later".to_owned(),
+                "no reachable node meets the job's constraints and has a container runtime"
+                    .to_owned(),
             );
         }
         let lookup = |asks_registry| ImageLookup {
@@ -253,13 +260,7 @@ impl Cluster {
                 continue;
             }
             let key = (node, spec.project.clone(), image.to_owned());
-            let response = Arc::clone(
-                responses
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .entry(key)
-                    .or_default(),
-            );
+            let response = Arc::clone(responses.lock().entry(key).or_default());
             match response
                 .get_or_init(|| self.look_up(node, lookup(true)))
                 .await

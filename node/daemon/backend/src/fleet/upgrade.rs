@@ -56,20 +56,22 @@ impl Cluster {
     pub(super) async fn upgrade_view(&self) -> Result<UpgradeView, ApiError> {
         let parts = self.all_findings(false).await?.items;
         let view = move |engine: &Engine| {
-            let ((id, upgrade), mut view) = (engine.roster().upgrade()?, UpgradeView::default());
-            (view.id, view.version) = (id.to_string(), upgrade.version.clone());
-            view.halted = engine.roster().upgrade_halt().map(str::to_owned);
+            let (id, upgrade) = engine.roster().upgrade()?;
+            let mut view = UpgradeView {
+                id: id.to_string(),
+                version: upgrade.version.clone(),
+                halted: engine.roster().upgrade_halt().map(str::to_owned),
+                nodes: Vec::new(),
+            };
             for it in engine.upgrade_participants(*id) {
-                let (mut node, fixed) = (
-                    NodeUpgrade::default(),
-                    engine.gossip().member(&it.node).and_then(|it| it.fixed),
-                );
-                (node.node, node.is_live, node.state) = (
-                    node_ref(engine, &it.node),
-                    it.is_live,
-                    it.state.word().to_owned(),
-                );
-                node.version = fixed.map(|it| it.version.clone()).unwrap_or_default();
+                let fixed = engine.gossip().member(&it.node).and_then(|it| it.fixed);
+                let mut node = NodeUpgrade {
+                    node: node_ref(engine, &it.node),
+                    is_live: it.is_live,
+                    state: it.state.word().to_owned(),
+                    version: fixed.map(|it| it.version.clone()).unwrap_or_default(),
+                    detail: None,
+                };
                 let own = parts
                     .iter()
                     .find(|part| part.0.id == node.node.id && it.state != State::Waiting);

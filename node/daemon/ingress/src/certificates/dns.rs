@@ -52,11 +52,15 @@ impl Certificates {
     pub(crate) fn dns_views(&self, now: u64) -> Vec<(SecretVersion, bool, CertificateView)> {
         let known = self.0.borrow();
         let views = known.dns.iter().map(|(name, (version, order))| {
-            let (mut view, issued) = (CertificateView::default(), known.ordered.get(name));
-            (view.name, view.dns, view.secret) =
-                (name.clone(), order.provider.clone(), order.secret.clone());
-            view.expires_at_ms = issued.map(|it| it.validity.1.saturating_mul(1_000));
-            view.error = known.failures.get(name).cloned();
+            let issued = known.ordered.get(name);
+            let view = CertificateView {
+                name: name.clone(),
+                dns: order.provider.clone(),
+                secret: order.secret.clone(),
+                expires_at_ms: issued.map(|it| it.validity.1.saturating_mul(1_000)),
+                error: known.failures.get(name).cloned(),
+                nodes: Vec::new(),
+            };
             (*version, issued.is_some_and(|it| it.is_valid(now)), view)
         });
         views.collect()

@@ -178,9 +178,10 @@ impl Recovery<'_> {
             .map(|id| (&id.project, &id.name));
         report.secrets.count = BTreeSet::from_iter(names).len();
         for (node, at_ms) in self.dates {
-            let mut backup = SecretBackup::default();
-            backup.node = secrets.names(vec![node]).await?.pop().unwrap_or_default();
-            backup.signed_at_ms = at_ms;
+            let backup = SecretBackup {
+                node: secrets.names(vec![node]).await?.pop().unwrap_or_default(),
+                signed_at_ms: at_ms,
+            };
             report.secrets.backups.push(backup);
         }
         for (source, error) in self.refusals {

@@ -203,8 +203,12 @@ fn a_standby_stops_releasing_a_removed_value() {
     };
     assert_eq!(cluster.run(admin, offered), 2);
     let standbys = Vec::from_iter(copies(&cluster, job, &id));
-    let mut request = RemoveSecret::default();
-    (request.name, request.force) = ("db".to_owned(), true);
+    let request = RemoveSecret {
+        name: "db".to_owned(),
+        force: true,
+        project: String::new(),
+        from_file: false,
+    };
     cluster.run(admin, async |it| it.remove(request).await.unwrap());
     cluster.run_for(Duration::from_secs(12));
     assert_eq!(cluster.run(admin, offered), 0);

@@ -114,12 +114,12 @@ impl Registry {
     }
 
     async fn log_in(&self, world: &World) {
-        let mut secret = SetSecret::default();
-        (secret.project, secret.name, secret.base64) = (
-            "shop".into(),
-            format!("registry:{}", self.host),
-            BASE64.encode(b"ann:secret"),
-        );
+        let secret = SetSecret {
+            project: "shop".into(),
+            name: format!("registry:{}", self.host),
+            base64: BASE64.encode(b"ann:secret"),
+            ..SetSecret::default()
+        };
         world.client(0).set_secret(&secret).await.unwrap();
     }
 

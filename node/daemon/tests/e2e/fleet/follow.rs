@@ -158,9 +158,12 @@ async fn a_project_follows_pushes_reverts_and_force_pushes_and_survives_its_poll
             .fails(1)
             .contains("cannot read the repository")
     );
-    let mut secret = SetSecret::default();
-    (secret.project, secret.name, secret.base64) =
-        ("shop".into(), "git".into(), BASE64.encode(b"ann:secret\n"));
+    let secret = SetSecret {
+        project: "shop".into(),
+        name: "git".into(),
+        base64: BASE64.encode(b"ann:secret\n"),
+        ..SetSecret::default()
+    };
     world.client(0).set_secret(&secret).await.unwrap();
     assert!(world.cli(0, &follow).await.ok().contains(&first[..10]));
     runs(&world, 0, 1).await;
@@ -288,6 +291,33 @@ async fn a_refused_commit_changes_nothing() {
     repository.commit(&(web(2).replace("web", "site") + "memory = '900GiB'"));
     fails_with(&world, 0, "memory").await;
     assert_unchanged().await;
+
+    server.kill().await.unwrap();
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_commit_without_the_value_of_a_variable_is_refused() {
+    if !has_programs(&["git", "nsenter"]) {
+        return;
+    }
+    let (world, port) = (World::of(1).await, free_port());
+    let repository = Repository::new(&world.root().join("git"));
+    let mut server = git_daemon(&world.root().join("git"), port, None);
+    let url = format!("git://127.0.0.1:{port}/shop");
+    repository.commit(&web(1));
+    let follow = [
+        "follow", &url, "--path", "deploy", "-p", "shop", "--every", "1s", "--detach",
+    ];
+    world.cli(0, &follow).await.ok();
+    let job = runs(&world, 0, 1).await;
+    let assert_unchanged = async || {
+        let jobs = world.client(0).jobs().await.unwrap().items;
+        assert_eq!(
+            Vec::from_iter(jobs.iter().map(|job| (&job.id, job.state))),
+            [(&job, JobState::Active)]
+        );
+    };
 
     let commit_compose = |keys: &str| {
         let text = format!("services: {{web: {{image: db, restart: always, {keys}}}}}");

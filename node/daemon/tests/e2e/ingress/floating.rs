@@ -186,7 +186,9 @@ async fn addresses_in_use_or_outside_the_subnet_are_reported_and_not_taken() {
     .await;
     let events = world.cli(0, &["events"]).await.ok();
     assert!(
-        events.contains("cannot take the address 192.0.2.2") && !events.contains("took"),
+        events.contains("cannot take the address 192.0.2.2")
+            && events.contains("address-failed")
+            && !events.contains("took"),
         "{events}"
     );
     for (address, cause) in [
@@ -230,6 +232,11 @@ command = ["sh", "-c", "exec dnsmasq -d -q -R -p 5353 -C /dev/null --txt-record=
     assert!(
         exported.contains(r#"address = ["192.0.2.53"]"#),
         "{exported}"
+    );
+    let facts = world.cli(0, &["inspect", "dns"]).await.ok();
+    assert!(
+        facts.contains("192.0.2.53") && !facts.contains("constraints"),
+        "{facts}"
     );
     std::fs::write(file, exported).unwrap();
     world.cli(0, &["plan", "-f", file]).await.ok();

@@ -172,40 +172,49 @@ impl Snapshot {
     }
 
     fn member(&self, node: &NodeId) -> MemberView {
-        let (listed, mut view) = (self.roster.member(node), MemberView::default());
-        view.node = self.node(node);
-        view.admission = self.admission(node);
-        view.role = self.roster.role(node).map(role);
-        view.labels = listed.map(|it| labels(&it.labels)).unwrap_or_default();
-        view.token = listed.and_then(|it| it.token.as_ref()).map(token_id);
-        view.presence = listed.map(|_| self.presence(node).to_owned());
-        view
+        let listed = self.roster.member(node);
+        MemberView {
+            node: self.node(node),
+            admission: self.admission(node),
+            role: self.roster.role(node).map(role),
+            labels: listed.map(|it| labels(&it.labels)).unwrap_or_default(),
+            token: listed.and_then(|it| it.token.as_ref()).map(token_id),
+            presence: listed.map(|_| self.presence(node).to_owned()),
+        }
     }
 
     pub(super) fn token(&self, key: &KeyId) -> Option<JoinTokenView> {
-        let (known, mut view) = (self.roster.invites().get(key)?, JoinTokenView::default());
-        view.id = token_id(key);
-        view.state = match known.check(self.date) {
-            Ok(()) => JoinTokenState::Valid,
-            Err(TrustError::TokenExpired | TrustError::ClockBehind) => JoinTokenState::Expired,
-            Err(TrustError::TokenUsedUp) => JoinTokenState::Used,
-            Err(_) => JoinTokenState::Revoked,
-        };
-        (view.role, view.labels) = (role(known.invite.role), labels(&known.invite.labels));
-        view.issuer = self.node(&known.issuer);
-        (view.uses, view.max_uses) = (known.used, known.invite.uses);
-        view.expires_at_ms = known.invite.expires.map(Time::as_millis);
-        Some(view)
+        let known = self.roster.invites().get(key)?;
+        Some(JoinTokenView {
+            id: token_id(key),
+            state: match known.check(self.date) {
+                Ok(()) => JoinTokenState::Valid,
+                Err(TrustError::TokenExpired | TrustError::ClockBehind) => JoinTokenState::Expired,
+                Err(TrustError::TokenUsedUp) => JoinTokenState::Used,
+                Err(_) => JoinTokenState::Revoked,
+            },
+            role: role(known.invite.role),
+            labels: labels(&known.invite.labels),
+            issuer: self.node(&known.issuer),
+            uses: known.used,
+            max_uses: known.invite.uses,
+            expires_at_ms: known.invite.expires.map(Time::as_millis),
+        })
     }
 
     pub(super) fn view(&self) -> TrustView {
-        let mut view = TrustView::default();
-        view.mode = match self.roster.mode() {
-            Mode::SharedSecret => TrustMode::SharedSecret,
-            Mode::Enabled => TrustMode::Enabled,
-            Mode::Locked => TrustMode::Locked,
+        let mut view = TrustView {
+            mode: match self.roster.mode() {
+                Mode::SharedSecret => TrustMode::SharedSecret,
+                Mode::Enabled => TrustMode::Enabled,
+                Mode::Locked => TrustMode::Locked,
+            },
+            members: self.nodes().iter().map(|it| self.member(it)).collect(),
+            tokens: Vec::new(),
+            has_recovery_key: false,
+            warnings: Vec::new(),
+            unisolated: Vec::new(),
         };
-        view.members = self.nodes().iter().map(|it| self.member(it)).collect();
         view.members.sort_by(|a, b| a.node.name.cmp(&b.node.name));
         let mut invites: Vec<_> = self.roster.invites().iter().collect();
         invites.sort_by_key(|(_, known)| known.created);
@@ -240,7 +249,8 @@ impl Snapshot {
 
     /// The result of an action that has been applied.
     pub(super) fn report(&self, action: &Action) -> TrustChanged {
-        let (roster, mut changed) = (&self.roster, TrustChanged::default());
+        let roster = &self.roster;
+        let mut changed = TrustChanged::default();
         match action {
             Action::Revoke { key } => changed.tokens.extend(self.token(key)),
             Action::Grant { node, .. } => {

@@ -110,8 +110,11 @@ mod tests {
     use super::*;
 
     fn deployer() -> AddUser {
-        let mut request = AddUser::default();
-        (request.name, request.access) = ("ci@example.org".into(), UserRole::Deployer.into());
+        let mut request = AddUser {
+            name: "ci@example.org".into(),
+            access: UserRole::Deployer.into(),
+            ..AddUser::default()
+        };
         request.access.projects = vec!["blog".into(), "shop".into()];
         request.access.allow = Permission::ALL.to_vec();
         request.access.hosts = vec!["*".into(), "*.example.org".into(), "example.org".into()];

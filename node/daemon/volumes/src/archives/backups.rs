@@ -123,8 +123,14 @@ impl VolumeTransfers {
                 format!("{} has no container runtime", self.me.label()),
             ));
         }
-        let mut archive = VolumeArchive::default();
-        (archive.volume, archive.kind, archive.size) = (filling.volume, filling.kind, filling.size);
+        let archive = VolumeArchive {
+            volume: filling.volume,
+            kind: filling.kind,
+            size: filling.size,
+            node: String::new(),
+            content: String::new(),
+            replaced: false,
+        };
         let (service, plan) = (
             self.clone(),
             Plan {

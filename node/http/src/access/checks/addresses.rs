@@ -38,10 +38,10 @@ impl Checks<'_> {
     /// from one service to another.
     pub(super) async fn free_addresses(&self, spec: &JobSpec) -> Result<(), ApiError> {
         let wanted = Vec::from_iter(spec.addresses().map(|it| it.to_string()));
-        let Some(backend) = self.app.backend.problems().filter(|_| !wanted.is_empty()) else {
+        if wanted.is_empty() {
             return Ok(());
-        };
-        let used = backend.addresses().await?.items;
+        }
+        let used = self.app.backend.addresses().await?.items;
         match used
             .iter()
             .find(|it| wanted.contains(&it.address) && it.is_foreign_to(&spec.project))

@@ -36,14 +36,13 @@ impl Checks<'_> {
 
     /// Reserves the new hosts of all checked jobs, and confirms that they are still free.
     pub(crate) async fn reserve_hosts(mut self) -> Result<Reserved, ApiError> {
-        let backend = self.app.backend.declarations();
-        let Some(backend) = backend.filter(|_| !self.new_hosts.is_empty()) else {
+        if self.new_hosts.is_empty() {
             return Ok(Reserved::default());
-        };
+        }
         let hosts: Vec<ProjectHost> = self.new_hosts.iter().cloned().collect();
         let mut contention = Contention::default();
         loop {
-            let found = backend.reserve_hosts(hosts.clone()).await?;
+            let found = self.app.backend.reserve_hosts(hosts.clone()).await?;
             if let Some((host, (project, taken))) = self.competitor(&found.declared) {
                 return Err(self.taken(host, project, taken));
             }
