@@ -33,7 +33,6 @@ enum Source {
 
 /// The item of one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Item {
     /// The task's index.
     pub index: u32,
@@ -69,7 +68,6 @@ pub fn lines(text: &str) -> Result<Vec<&str>, ContentError> {
 }
 
 /// Returns the items in a list in which each ends with a NUL byte. Empty items are skipped.
-#[doc(hidden)]
 pub fn terminated(text: &str) -> Result<Vec<&str>, ContentError> {
     let refuse = |problem: &str| Err(ContentError::Items(problem.to_owned()));
     let items = text.split('\0').filter(|item| !item.is_empty());

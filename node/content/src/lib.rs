@@ -31,7 +31,6 @@ mod overlay;
 mod pack;
 mod place;
 mod results;
-#[doc(hidden)]
 pub mod script;
 mod snapshot;
 mod staging;
@@ -56,7 +55,6 @@ pub use pack::{Packed, pack, pack_bytes, pack_files, pack_glob, pack_matching};
 pub use place::{Owner, Placing};
 pub use results::{ResultStore, Results};
 pub use snapshot::{Holes, Pass, Snapshot};
-#[doc(hidden)]
 pub use staging::IdleFiles;
 pub use store::{Hold, Store};
 pub use tree::{Collision, Merge, Part, TAR_END, TreeFile, read_tree};

@@ -25,7 +25,6 @@ const MAX_UNMATCHED: usize = 200;
 
 /// The collected output files of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Results {
     /// Epoch of the placement that produced the files.
     pub epoch: Epoch,

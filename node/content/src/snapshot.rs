@@ -29,7 +29,6 @@ const BUSY_PERIOD: Duration = Duration::from_mins(10);
 
 /// How an archive represents the holes of sparse files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Holes {
     /// As GNU sparse members.
     Keep,
@@ -39,7 +38,6 @@ pub enum Holes {
 
 /// The result of one pass. Later variants are worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Pass {
     /// Nothing has changed since the previous pass.
     Unchanged,
@@ -106,7 +104,6 @@ impl Snapshot {
     }
 
     /// Call this before the first pass. Unless the files are stored, the snapshot ends with [`Self::stream`].
-    #[doc(hidden)]
     pub const fn set_idle_files(&mut self, idle: IdleFiles) {
         self.staging.idle = idle;
     }
@@ -206,7 +203,6 @@ impl Snapshot {
 
     /// Writes the same archive without the store. The cause of an error has the kind `ResourceBusy` if a file that was
     /// left in place has changed.
-    #[doc(hidden)]
     pub fn stream(mut self, top: &str, mut to: impl Write) -> Result<(), ContentError> {
         self.staging.release_retired();
         self.write(top, &mut to, |(path, inode), node, staged, to| {

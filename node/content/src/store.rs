@@ -425,7 +425,6 @@ impl Store {
     }
 
     /// Creates a file without a name on the store's disk. It does not count against the bound.
-    #[doc(hidden)]
     pub fn temporary_file(&self) -> io::Result<File> {
         let path = self.shared.part_path();
         let mut options = File::options();

@@ -21,7 +21,6 @@ const MIN_SHARED_CHUNKS: usize = 32;
 
 /// The files to place for one task.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Layout {
     /// The staging directory. Its name must be unique on the node.
     pub path: PathBuf,

@@ -42,7 +42,6 @@ impl Part {
 
 /// A regular file in a directory content.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TreeFile {
     /// The path, relative to the directory.
     pub path: String,
@@ -110,7 +109,6 @@ pub async fn read_tree<E, F: Future<Output = Result<Vec<u8>, E>>>(
 /// Two tasks have different files with one path, or a file where the other has a directory.
 #[derive(Debug, thiserror::Error)]
 #[error("tasks {first} and {second} have different output files named `{}`", path.escape_debug())]
-#[non_exhaustive]
 pub struct Collision {
     /// The path.
     pub path: String,

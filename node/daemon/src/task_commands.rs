@@ -16,7 +16,6 @@ pub(crate) const BUILD: &str = concat!(
 );
 
 /// The `starling-runner` program. It has only these subcommands, and therefore starts several times faster.
-#[doc(hidden)]
 pub fn runner_main() -> ExitCode {
     run().unwrap_or_else(|| {
         println!("{BUILD}");

@@ -7,7 +7,6 @@ use starling_runner::InsideError;
 
 /// A failed operation on an image, volume or container.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RuntimeError {
     /// Containers are turned off on this node.
     #[error("containers are disabled on this node by its startup options")]
@@ -42,7 +41,6 @@ pub enum RuntimeError {
 
 /// A failed command inside a process task or container.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum CommandError {
     /// The task is not running on this node.
     #[error("the task is not running")]

@@ -47,7 +47,6 @@ pub struct Executors {
 }
 
 /// The addresses and ports of a node's tasks. Unlike the executors, it needs no runner.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct TaskNetwork {
     pub containers: Containers,
@@ -241,7 +240,6 @@ impl Executors {
         self.network().dynamic_port(key, inside, transport)
     }
 
-    #[doc(hidden)]
     pub fn network(&self) -> TaskNetwork {
         TaskNetwork {
             containers: self.containers.clone(),
@@ -298,13 +296,11 @@ impl Executors {
 
     /// The time until a check of a container with [`Checks`](starling_wire::options::Checks) or start hooks may begin.
     /// `None` until its hooks have run and its startup check has passed.
-    #[doc(hidden)]
     pub fn remaining_delay(&self, key: (TaskId, Epoch), delay_ms: u32) -> Option<Duration> {
         self.containers.remaining_delay(key, delay_ms)
     }
 
     /// Whether the main container of a task has started and then ended without a stop request.
-    #[doc(hidden)]
     pub fn has_crashed(&self, key: (TaskId, Epoch)) -> bool {
         self.containers.has_crashed(key)
     }

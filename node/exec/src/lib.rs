@@ -1,7 +1,6 @@
 //! Starling's executors behind one interface, [`Executors`]: containers, which a container runtime runs, and the
 //! processes and virtual machines of `starling-runner`, whose API this package re-exports.
 
-mod compat;
 mod containers;
 mod devices;
 mod error;
@@ -13,28 +12,19 @@ mod projects;
 
 use std::ffi::OsString;
 
-#[allow(deprecated)]
-pub use compat::{connect, user_numbers};
 pub use containers::{
-    Containers, ContainersConfig, ImageDetails, ImageFacts, ImageSource, PrefetchError, Resolvers,
-    SharedNetwork, Sockets, VOLUME_ROOT, image_runs, processors_for, secret_variable,
+    Containers, ContainersConfig, EVICTION_INTERVAL, HostIdentity, ImageDetails, ImageFacts,
+    ImageSource, Latest, Login, Logins, Lookup, LookupError, PrefetchError, Resolvers,
+    SharedNetwork, Sockets, VOLUME_ROOT, identify, image_runs, processors_for, secret_variable,
     share_with_group, shared_networks,
-};
-#[doc(hidden)]
-pub use containers::{
-    EVICTION_INTERVAL, HostIdentity, Latest, Login, Logins, Lookup, LookupError, identify,
 };
 pub use devices::{Declaration, DeclarationError, Devices};
 pub use error::{CommandError, RuntimeError};
 pub use executors::{ExecEvents, Executors, TaskNetwork};
 pub use freeze::{FreezeError, Frozen};
-#[doc(hidden)]
 pub use group::ReadyFilter;
-#[doc(hidden)]
 pub use projects::{IsolatedTasks, IsolationError, IsolationSupport};
-#[doc(hidden)]
 pub use starling_runner::listening::{listeners, senders};
-#[doc(hidden)]
 pub use starling_runner::project::{PROJECT_USERS, Project, ProjectLimits};
 pub use starling_runner::{
     Allocation, CommandOutput, Dialogue, ExecConfig, ExecError, ExecEvent, Executor, InsideError,
@@ -70,11 +60,3 @@ pub fn enter_main(args: impl IntoIterator<Item = OsString>) -> ! {
     }
     starling_runner::enter_main(args)
 }
-
-/// The former name of [`Allocation`].
-#[deprecated = "renamed to `Allocation`"]
-pub type Held = Allocation;
-
-/// The former name of [`CommandOutput`].
-#[deprecated = "renamed to `CommandOutput`"]
-pub use self::CommandOutput as Said;

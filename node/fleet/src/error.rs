@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 /// A failure to create or change a test network or disk.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum DeviceError {
     /// The process lacks the privileges to create network namespaces.
     #[error("network namespaces need root")]

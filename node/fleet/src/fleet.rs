@@ -344,7 +344,6 @@ impl Member {
     }
 
     /// The PIDs of its proxies. There are several while one drains after an upgrade.
-    #[doc(hidden)]
     pub fn proxies(&self) -> Vec<u32> {
         let dir = self
             .dir
@@ -363,7 +362,6 @@ impl Member {
     }
 
     /// Kills its proxies with SIGKILL.
-    #[doc(hidden)]
     pub fn kill_proxies(&self) {
         let proxies = self.proxies();
         proxies.iter().for_each(|pid| send(*pid, Signal::KILL));

@@ -3,12 +3,10 @@
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 
-mod compat;
 pub mod disks;
 mod error;
 pub mod fleet;
 pub mod network;
 
 pub use error::DeviceError;
-#[doc(hidden)]
 pub use starling_runner::clear_groups;

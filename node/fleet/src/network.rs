@@ -94,7 +94,6 @@ impl TestNetwork {
     }
 
     /// Silently drops the packets from one machine to another, or stops doing so.
-    #[doc(hidden)]
     pub fn set_blocked(&self, from: usize, to: usize, is_blocked: bool) -> Result<(), DeviceError> {
         let (space, host) = (self.space(from), self.host(to));
         match is_blocked {
@@ -225,7 +224,3 @@ fn run(program: &str, args: &[&str]) -> Result<(), DeviceError> {
         stderr: problem.trim().to_owned(),
     })
 }
-
-/// The former name of [`TestNetwork`].
-#[deprecated = "renamed to `TestNetwork`"]
-pub type Wires = TestNetwork;

@@ -126,7 +126,6 @@ impl Idle {
     }
 
     /// The CPU time of a million steps of arithmetic.
-    #[doc(hidden)]
     #[allow(clippy::cast_precision_loss)]
     pub fn arithmetic_time(&self) -> Duration {
         Duration::try_from_secs_f64(1e6 * self.seconds[0] / self.work[0] as f64).unwrap_or_default()
@@ -306,10 +305,6 @@ impl Canary {
 
 /// Maximum interval between bursts.
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
-
-/// The former name of [`PressureReading`].
-#[deprecated = "renamed to `PressureReading`"]
-pub type Feeling = PressureReading;
 
 #[cfg(test)]
 mod tests {

@@ -42,7 +42,6 @@ pub enum ExecError {
 }
 
 impl ExecError {
-    #[doc(hidden)]
     pub fn io(what: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         Self::Io {
             what,
@@ -54,7 +53,6 @@ impl ExecError {
 
 /// A failed user lookup.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum UserError {
     /// The user database is unreadable.
     #[error("cannot read /etc/passwd: {0}")]
@@ -66,7 +64,6 @@ pub enum UserError {
 
 /// A failed command or port forward inside a task.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum InsideError {
     /// The first process of the task has exited.
     #[error("the task's process has exited")]

@@ -31,7 +31,6 @@ pub(crate) const OMITTED: Option<&Path> = None;
 /// A task's CPU weight, priority, port, devices and isolated project.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Isolation {
     /// The CPU request in millicores, which is the task's weight under contention. `None` sets no weight.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,7 +54,6 @@ pub struct Isolation {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub denied_devices: Vec<PathBuf>,
     /// The task's project, if it is isolated.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project: Option<Box<Project>>,
 }

@@ -73,7 +73,6 @@ pub struct Launch {
 
 /// The new CPU weight and limits of a task that is resized in place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TaskLimits {
     /// The CPU request in millicores, which is the task's weight under contention.
     pub cpu_request: u32,
@@ -193,7 +192,6 @@ pub const GROUP_VARIABLE: &str = "STARLING_GROUP";
 
 impl Launch {
     /// A launch of another container of this task, without a command, limits or devices.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_member(&self, container: Container) -> Self {
         Self {

@@ -5,49 +5,30 @@
 //!
 //! Use this package through `starling-exec`. The hidden modules are for that package only, and are not a stable API.
 
-#[doc(hidden)]
 pub mod cgroup;
-#[doc(hidden)]
 pub mod client;
-#[doc(hidden)]
 pub mod clock;
-#[doc(hidden)]
 pub mod context;
 mod enter;
 mod error;
-#[doc(hidden)]
 pub mod executor;
 mod for_user;
-#[doc(hidden)]
 pub mod inside;
-#[doc(hidden)]
 pub mod isolation;
-#[doc(hidden)]
 pub mod launch;
-#[doc(hidden)]
 pub mod listening;
 pub mod logs;
 mod open_files;
-#[doc(hidden)]
 pub mod paths;
-#[doc(hidden)]
 pub mod private_mounts;
-#[doc(hidden)]
 pub mod procfs;
-#[doc(hidden)]
 pub mod project;
-#[doc(hidden)]
 pub mod protocol;
-#[doc(hidden)]
 pub mod runner;
 pub mod sense;
-#[doc(hidden)]
 pub mod task_pids;
-#[doc(hidden)]
 pub mod terminal;
-#[doc(hidden)]
 pub mod user_spawner;
-#[doc(hidden)]
 pub mod vms;
 mod watchdog;
 
@@ -64,7 +45,6 @@ pub use launch::{Allocation, ExecEvent, Launch, TaskLimits};
 pub use open_files::raise_open_files;
 pub use paths::PASSABLE;
 pub use runner::{clear_groups, group_number, runner_main, user_ids};
-#[doc(hidden)]
 pub use starling_placement::items;
 pub use task_pids::TaskPids;
 pub use terminal::Size;

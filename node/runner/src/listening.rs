@@ -26,7 +26,6 @@ pub fn udp_ports(pid: u32) -> Option<BTreeSet<u16>> {
 }
 
 /// The ports that [`udp_ports`] excludes.
-#[doc(hidden)]
 pub fn ephemeral_udp_ports(pid: u32) -> Option<BTreeSet<u16>> {
     Some(read(pid, "udp", UNCONNECTED)?.split_off(&FIRST_EPHEMERAL_PORT))
 }

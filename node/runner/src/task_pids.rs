@@ -28,7 +28,6 @@ impl TaskPids {
     }
 
     /// Records a task's main PID. A PID of 0 means unknown and is ignored.
-    #[doc(hidden)]
     pub fn begin(&self, key: Key, pid: u32) {
         if pid != 0 {
             self.lock().main.insert(key, pid);
@@ -36,7 +35,6 @@ impl TaskPids {
     }
 
     /// Removes a task that has exited.
-    #[doc(hidden)]
     pub fn end(&self, key: Key) {
         let mut pids = self.lock();
         pids.main.remove(&key);
@@ -44,7 +42,6 @@ impl TaskPids {
     }
 
     /// Records whether a further container of a task runs, such as a sidecar.
-    #[doc(hidden)]
     pub fn set_member(&self, key: Key, pid: u32, runs: bool) {
         match runs && pid != 0 {
             true => self.lock().members.insert((key, pid)),

@@ -1,5 +1,4 @@
 //! The tools, data and ports that tests need from the machine, and the report of a test that lacks one.
-#![doc(hidden)]
 
 use std::env;
 use std::fs::File;

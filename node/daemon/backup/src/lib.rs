@@ -6,7 +6,6 @@
 //!
 //! The manifest commits the run. `retention` and `schedule` decide without I/O.
 
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 

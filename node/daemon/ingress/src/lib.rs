@@ -6,10 +6,6 @@
 //!               └ certificates ◀── manager ── acme: the certificate authority
 //!                                     └────── calls: other ingress nodes
 //! ```
-//!
-//! An internal package of the daemon, without a stable API.
-
-#![doc(hidden)]
 
 mod acme;
 mod calls;

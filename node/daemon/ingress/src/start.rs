@@ -43,7 +43,6 @@ pub struct Settings {
 
 /// A failure to start the ingress.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum OpenError {
     /// The address that this flag sets could not be bound.
     #[error(

@@ -1,6 +1,5 @@
 //! This node as the parts of the daemon see it: its engine's handle, clock, identity and events.
 
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 

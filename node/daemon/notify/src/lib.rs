@@ -1,8 +1,4 @@
 //! Decides which problems users are notified of, and delivers the notifications.
-//!
-//! An internal package of the daemon, without a stable API.
-
-#![doc(hidden)]
 
 mod command;
 mod job_health;

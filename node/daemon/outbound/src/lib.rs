@@ -2,7 +2,6 @@
 //!
 //! The URL of a webhook is a secret, so errors contain no part of it.
 
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 
@@ -38,7 +37,6 @@ const MAX_HEAD: usize = 64 << 10;
 
 /// A failed request.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum HttpError {
     #[error("the URL is not a valid http:// or https:// URL")]
     InvalidUrl,

@@ -1,8 +1,6 @@
 //! Requests that daemons send to each other on behalf of users. The receiver passes requests that change state to its
 //! own engine as commands.
 
-#![doc(hidden)]
-
 pub mod attempts;
 pub mod backup;
 pub mod batch;

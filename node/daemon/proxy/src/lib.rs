@@ -11,9 +11,6 @@
 //!                           └ links ┬ TLS ──▶ the proxy of another node ─────▶ its task
 //!                                   └ daemon: a call to a relayed or older node
 //! ```
-//!
-//! An internal package of the daemon, without a stable API.
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 

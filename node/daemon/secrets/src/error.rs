@@ -9,7 +9,6 @@ use starling_peer::secrets::SecretId;
 
 /// A failure to store, read or provide a secret on this node.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum SecretError {
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },

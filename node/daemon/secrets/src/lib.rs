@@ -10,10 +10,7 @@
 //! ```
 //!
 //! The engine knows only the names and versions in a job's spec.
-//!
-//! An internal package of the daemon, without a stable API.
 
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 

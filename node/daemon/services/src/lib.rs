@@ -13,10 +13,7 @@
 //! The proxy process (`starling-proxy`) forwards the connections. The daemon relays only those with nodes that a proxy
 //! cannot dial ([`calls`]). The owners of a service with `sleep_after` report its names too, so that a client can wake it
 //! ([`wake`]). The proxy's counts reach the engine through [`traffic`].
-//!
-//! An internal package of the daemon, without a stable API.
 
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 

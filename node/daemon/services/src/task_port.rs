@@ -11,7 +11,6 @@ use tokio::net::TcpStream;
 
 /// The reason why a port of a task has no address on its node.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum PortError {
     /// The task has no reachable address, and the port is not published.
     #[error("port {0} of the task is not published on its node; add it to `ports`")]

@@ -35,7 +35,6 @@ pub(crate) async fn report_traffic(directory: &Directory) {
 
 /// The requests that an ingress has recently forwarded to a job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RecentRequests {
     pub per_second: f64,
     /// The times until the responses began.

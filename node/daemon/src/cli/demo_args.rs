@@ -28,17 +28,17 @@ fn load(text: &str) -> Result<Duration, String> {
 
 /// The cluster and the batch workload of the demo.
 #[derive(Args, Clone, Debug)]
-pub struct DemoArgs {
+pub(crate) struct DemoArgs {
     /// Number of daemons
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(2..=50))]
-    pub nodes: u32,
+    pub(crate) nodes: u32,
     /// Exit after the jobs finish, with 0 only if every result is correct
     #[arg(long)]
-    pub exit: bool,
+    pub(crate) exit: bool,
     /// Directory whose files are hashed [default: generated sample files]
     #[arg(long, value_name = "DIR")]
-    pub dir: Option<PathBuf>,
+    pub(crate) dir: Option<PathBuf>,
     /// Approximate number of hashing tasks
     #[arg(long, value_name = "N", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    pub tasks: u32,
+    pub(crate) tasks: u32,
 }

@@ -10,39 +10,39 @@ use starling_wire::route::IpRange;
 
 /// The ingress settings of a node.
 #[derive(Args, Clone, Debug)]
-pub struct IngressArgs {
+pub(crate) struct IngressArgs {
     /// Accept HTTP and HTTPS requests, and route them to the jobs that publish their host name
     #[arg(long)]
-    pub ingress: bool,
+    pub(crate) ingress: bool,
     /// HTTP address of the ingress. `[::]` includes IPv4
     #[arg(long, value_name = "ADDR:PORT", default_value = "[::]:80")]
-    pub ingress_http: SocketAddr,
+    pub(crate) ingress_http: SocketAddr,
     /// HTTPS address of the ingress
     #[arg(long, value_name = "ADDR:PORT", default_value = "[::]:443")]
-    pub ingress_https: SocketAddr,
+    pub(crate) ingress_https: SocketAddr,
     /// HTTPS port that clients use, if a router forwards it to another port. Redirects to HTTPS name this port
     #[arg(long, value_name = "PORT")]
-    pub ingress_public_port: Option<u16>,
+    pub(crate) ingress_public_port: Option<u16>,
     /// Addresses or networks of proxies in front of the ingress, whose X-Forwarded headers are trusted
     #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = ip_range)]
-    pub trusted_proxies: Vec<IpRange>,
+    pub(crate) trusted_proxies: Vec<IpRange>,
     /// Directory with your own certificates and keys in PEM format, as certbot, lego, acme.sh or mkcert write them
     #[arg(long, value_name = "DIR")]
-    pub certificates: Option<PathBuf>,
+    pub(crate) certificates: Option<PathBuf>,
     /// ACME directory URL for ordering certificates, or `off`. Ordering accepts the certificate authority's terms
     #[arg(long, value_name = "URL", default_value = LetsEncrypt::Production.url(), value_parser = acme)]
-    pub acme: Acme,
+    pub(crate) acme: Acme,
     /// Contact email address for the certificate authority
     #[arg(long, value_name = "EMAIL", value_parser = email)]
-    pub acme_contact: Option<String>,
+    pub(crate) acme_contact: Option<String>,
     /// File with the external account binding that some certificate authorities require, as KEY_ID:HMAC_KEY
     #[arg(long, value_name = "FILE")]
-    pub acme_eab_file: Option<PathBuf>,
+    pub(crate) acme_eab_file: Option<PathBuf>,
 }
 
 /// An ACME certificate authority, or none.
 #[derive(Clone, Debug)]
-pub struct Acme(Option<String>);
+pub(crate) struct Acme(Option<String>);
 
 impl IngressArgs {
     /// None if the node is no ingress.

@@ -31,11 +31,10 @@ use config_file::ConfigCommand;
 pub(crate) use config_file::{
     LOADED as LOADED_CONFIG, SYSTEM as SYSTEM_CONFIG, example as config_example,
 };
-pub use demo_args::DemoArgs;
+pub(crate) use demo_args::DemoArgs;
 use demo_args::DemoCommand;
-pub use ingress_args::{Acme, IngressArgs};
-pub use starling_cli::{CliError, default_data_dir};
-pub use up_args::{LogFormat, Placement, UpArgs};
+pub(crate) use starling_cli::CliError;
+pub(crate) use up_args::{LogFormat, Placement, UpArgs};
 pub(crate) use up_command::ExtraArgs;
 
 /// The default TCP port for links between nodes.

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use rustix::process::Signal;
-use starling::disks::Disk;
+use starling_fleet::disks::Disk;
 use starling_testing::{has_programs, skipped};
 
 use crate::volume_archives::{WRITER, assert_consistent};

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use starling::disks::Disk;
+use starling_fleet::disks::Disk;
 use starling_testing::skipped;
 
 use crate::world::{

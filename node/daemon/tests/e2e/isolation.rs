@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::{Value, json};
-use starling::network::{TestNetwork, enter};
 use starling_api::{SetSecret, TaskState};
+use starling_fleet::network::{TestNetwork, enter};
 use starling_testing::{has_programs, static_busybox};
 
 use crate::needs;

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use starling::network::enter;
+use starling_fleet::network::enter;
 use tokio::sync::oneshot;
 
 use crate::partitions::wires;

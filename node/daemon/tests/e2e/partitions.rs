@@ -1,7 +1,7 @@
 //! Network partitions between daemons in network namespaces. Needs root and iproute2.
 
-use starling::network::TestNetwork;
 use starling_api::{JobDetail, NodeState, SideView, TaskState};
+use starling_fleet::network::TestNetwork;
 use starling_testing::skipped;
 
 use crate::leases::{pulse, runs, submit, wrote};

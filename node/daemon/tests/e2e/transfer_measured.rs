@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use starling::network::TestNetwork;
+use starling_fleet::network::TestNetwork;
 
 use crate::partitions;
 use crate::world::{World, temp_dir, until};

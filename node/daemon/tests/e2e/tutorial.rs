@@ -8,8 +8,8 @@ use std::fs;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use starling::network::TestNetwork;
 use starling_api::NodeState;
+use starling_fleet::network::TestNetwork;
 use starling_testing::has_programs;
 use tokio::process::Command;
 

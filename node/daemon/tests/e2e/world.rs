@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use starling::fleet::{Fleet, Member};
-use starling::network::TestNetwork;
 use starling_api::{
     Client, JobDetail, JobRequest, JobState, NodeState, NodeView, TaskState, TaskView,
 };
+use starling_fleet::fleet::{Fleet, Member};
+use starling_fleet::network::TestNetwork;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpSocket;
 use tokio::process::{Child, Command};

@@ -9,7 +9,6 @@
 //! The engine knows only the file list in a job's spec. This module decides when files are fetched, and from which
 //! node.
 
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 

@@ -411,11 +411,9 @@ impl Shared {
 
     /// Describes the task's directory, without its item.
     async fn layout(&self, launch: &mut Launch, spec: &JobSpec) -> Result<Layout, String> {
-        let mut layout = Layout::default();
-        layout.path = self.path((launch.task, launch.epoch));
-        layout.for_container = launch.container.is_some();
-        let user = launch.user.as_deref().filter(|_| !layout.for_container);
-        layout.owner = user.map(owner).transpose()?.flatten();
+        let for_container = launch.container.is_some();
+        let user = launch.user.as_deref().filter(|_| !for_container);
+        let owner = user.map(owner).transpose()?.flatten();
         let steps = launch
             .steps
             .iter()
@@ -423,18 +421,25 @@ impl Shared {
         let users = steps.chain([("", &launch.user)]);
         let inside =
             users.filter_map(|(step, user)| Some((step.to_owned(), by_number(user.as_ref()?)?)));
-        layout.inside = inside.collect();
-        // A process with volumes may rename files into them, which fails across mounts.
-        layout.is_shared =
-            spec.count > 1 && spec.restart != Restart::Always && spec.volumes.is_empty();
+        let inside = inside.collect();
         let fetched = self.fetch_missing(launch, spec).await?;
         let vm = spec.vm.iter().flat_map(|vm| vm.files()).map(str::to_owned);
-        layout.read_only = vm
+        let read_only = vm
             .chain(fetched.iter().map(|file| file.dest.clone()))
             .collect();
-        layout.files = [&spec.files[..], &fetched].concat();
-        layout.files.extend(self.contents.inputs(spec).await?);
-        Ok(layout)
+        let mut files = [&spec.files[..], &fetched].concat();
+        files.extend(self.contents.inputs(spec).await?);
+        Ok(Layout {
+            path: self.path((launch.task, launch.epoch)),
+            files,
+            // A process with volumes may rename files into them, which fails across mounts.
+            is_shared: spec.count > 1 && spec.restart != Restart::Always && spec.volumes.is_empty(),
+            item: None,
+            read_only,
+            owner,
+            inside,
+            for_container,
+        })
     }
 
     /// Fetches the files of a layout and writes its directory.

@@ -1,8 +1,5 @@
 //! Joining, users and the audit log of a node.
-//!
-//! An internal package of the daemon, without a stable API.
 
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 

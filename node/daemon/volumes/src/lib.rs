@@ -1,6 +1,5 @@
 //! The data of named volumes on this node, and its transfer as copies and archives. The engine decides when.
 
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 

@@ -28,7 +28,6 @@ const MAX_HOST: usize = 63;
 type Values = BTreeMap<Placeholder, String>;
 
 /// The node that runs a task.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct HostIdentity<'a> {
     pub name: &'a str,
@@ -37,7 +36,6 @@ pub struct HostIdentity<'a> {
 }
 
 /// Labels the containers of a launch, and gives them the values that they ask for.
-#[doc(hidden)]
 pub fn identify(launch: &mut Launch, spec: &JobSpec, host: HostIdentity<'_>) {
     let (task, slot) = (launch.task, u64::from(launch.task.index) + 1);
     let service = match spec.project.is_empty() {

@@ -282,7 +282,6 @@ impl Containers {
     }
 
     /// An address at which the node can reach the container's ports, if there is one.
-    #[doc(hidden)]
     pub async fn address_of(&self, key: Key) -> Option<IpAddr> {
         self.addresses_of(key).await.first().copied()
     }
@@ -302,14 +301,12 @@ impl Containers {
     }
 
     /// The TCP ports on which a container listens, or the ports that its image exposes if its sockets are not visible.
-    #[doc(hidden)]
     pub async fn ports_of(&self, key: Key) -> BTreeSet<u16> {
         self.seen_or_exposed(key, listening::tcp_ports, "/tcp")
             .await
     }
 
     /// Like `ports_of`, for UDP.
-    #[doc(hidden)]
     pub async fn udp_ports_of(&self, key: Key) -> BTreeSet<u16> {
         let mut ports = self
             .seen_or_exposed(key, listening::udp_ports, "/udp")
@@ -337,7 +334,6 @@ impl Containers {
     }
 
     /// The lowest TCP port that a container or its image exposes.
-    #[doc(hidden)]
     pub async fn first_exposed_port(&self, key: Key) -> Option<u16> {
         self.exposed_ports(key, "/tcp").await?.pop_first()
     }

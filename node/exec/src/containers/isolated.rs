@@ -96,13 +96,11 @@ pub(super) async fn is_beside(socket: &Path) -> bool {
 
 impl Containers {
     /// The isolated tasks of this node, including its processes.
-    #[doc(hidden)]
     pub fn isolated(&self) -> &std::sync::Arc<IsolatedTasks> {
         &self.shared.isolated
     }
 
     /// Whether the current container runtime can run isolated containers. `None` if there is none.
-    #[doc(hidden)]
     pub fn can_isolate(&self) -> Option<bool> {
         Some(self.shared.client.borrow().as_ref()?.can_isolate())
     }

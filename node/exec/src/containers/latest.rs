@@ -89,7 +89,6 @@ fn describe(repo_digest: String, image: Option<&ImageInspect>) -> Latest {
     Latest { repo_digest, image }
 }
 
-#[doc(hidden)]
 impl Containers {
     pub async fn latest_image(
         &self,

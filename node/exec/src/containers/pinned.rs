@@ -17,7 +17,6 @@ use crate::RuntimeError;
 /// The properties of an image that decide which of several images with one name a job runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ImageDetails {
     /// See [`ImageId::fingerprint`].
     pub fingerprint: String,
@@ -35,7 +34,6 @@ pub struct ImageDetails {
 
 /// Why [`Containers::prefetch`] did not get an image.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum PrefetchError {
     /// No container runtime is currently reachable on this node.
     #[error("the container runtime is unreachable")]
@@ -79,7 +77,6 @@ impl Containers {
     }
 
     /// Gives an image a further name, unless that is in use.
-    #[doc(hidden)]
     pub async fn add_image_name(&self, image: &str, name: &str) -> Result<(), RuntimeError> {
         let (client, name) = (self.shared.client.borrow().clone(), full_name(name));
         let client = client.ok_or_else(|| self.shared.unavailable())?;
@@ -94,7 +91,6 @@ impl Containers {
     }
 
     /// Gets a container's image as the start of a task would.
-    #[doc(hidden)]
     pub async fn fetch_image(
         &self,
         container: &Container,

@@ -91,17 +91,6 @@ pub trait Resolvers: Send + Sync + Debug {
     fn remove_bridge(&self, _network: SharedNetwork) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
-
-    /// Whether these resolvers resolve `name` to another node, where a replica other than the one with `index` is ready.
-    #[deprecated(note = "never called; implement `serves`")]
-    fn has_remote_replica<'a>(
-        &'a self,
-        _network: &'a str,
-        _name: &'a str,
-        _index: u32,
-    ) -> BoxFuture<'a, bool> {
-        Box::pin(std::future::ready(false))
-    }
 }
 
 impl Containers {
@@ -121,7 +110,6 @@ impl Containers {
     }
 
     /// Those of `others` that the container with an address in a network is attached to, if the runtime knows it.
-    #[doc(hidden)]
     pub async fn also_attached(
         &self,
         at: (&str, IpAddr),

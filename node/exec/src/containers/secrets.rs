@@ -10,7 +10,6 @@ use starling_runner::Launch;
 const MARK: char = '=';
 
 /// The entry of a container's `env` for a variable whose value is in a file.
-#[doc(hidden)]
 pub fn secret_variable(name: &str, file: &Path) -> (String, String) {
     (format!("{MARK}{name}"), file.display().to_string())
 }

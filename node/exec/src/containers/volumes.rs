@@ -169,7 +169,6 @@ impl Containers {
     }
 
     /// Removes the helper containers that a killed daemon has left. They keep their volumes in use.
-    #[doc(hidden)]
     pub async fn remove_volume_helpers(&self) -> Result<(), RuntimeError> {
         let client = self.volume_client()?;
         let client = client.ok_or_else(|| self.shared.unavailable())?;

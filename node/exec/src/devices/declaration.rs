@@ -16,7 +16,6 @@ pub struct Declaration {
 
 /// Why the declaration of a named resource is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum DeclarationError {
     /// The text is not `NAME=ITEMS`.
     #[error("use NAME=ITEMS, for example gpu=0,1 or zigbee=/dev/ttyUSB0 or licence=1..4")]

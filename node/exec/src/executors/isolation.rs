@@ -12,7 +12,6 @@ use crate::projects::IsolationError;
 /// The device that a virtual machine's user needs.
 const KVM: &str = "/dev/kvm";
 
-#[doc(hidden)]
 impl Executors {
     /// Keeps the firewall and the limits of isolated tasks in force. They may reach the API at this address.
     pub fn maintain_isolation(&self, api: Option<SocketAddr>) {

@@ -33,7 +33,6 @@ pub(crate) use guard::{GUARD_ARG, guard_main};
 
 /// Why tasks were not frozen, or did not stay frozen.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum FreezeError {
     /// The journal, the guard process or a control group failed.
     #[error("cannot freeze the tasks: {0}")]

@@ -6,7 +6,6 @@ use starling_wire::options::Checks;
 const FAILURES: u32 = 3;
 
 /// Counts the consecutive results that contradict the present readiness.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ReadyFilter {
     failures: u32,

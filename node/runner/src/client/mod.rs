@@ -59,7 +59,6 @@ pub struct ExecConfig {
     /// Whether tasks start with only `PATH`, `LANG`, `HOME` and `USER` instead of the runner's environment.
     pub clean_environment: bool,
     /// Whether the daemon enforces log retention itself, instead of the runner.
-    #[doc(hidden)]
     pub keeps_logs: bool,
 }
 
@@ -175,7 +174,6 @@ impl Processes {
     }
 
     /// Whether the runner can isolate projects. One that an earlier version started cannot.
-    #[doc(hidden)]
     pub fn can_isolate(&self) -> bool {
         self.handle.shared.state().can_isolate
     }
@@ -213,7 +211,6 @@ impl Processes {
     }
 
     /// The main PIDs of running tasks, kept up to date.
-    #[doc(hidden)]
     pub fn task_pids(&self) -> TaskPids {
         self.handle.shared.state().tracker.pids()
     }

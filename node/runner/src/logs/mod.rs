@@ -5,7 +5,6 @@
 
 mod cursor;
 mod extent;
-#[doc(hidden)]
 pub mod file;
 mod node;
 mod removed;

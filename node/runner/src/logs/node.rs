@@ -35,7 +35,6 @@ struct State {
 
 impl Logs {
     /// Scans the logs below the executors' directory. Those of `running` tasks do not count towards the limits.
-    #[doc(hidden)]
     pub async fn open(dir: &Path, bounds: (u64, u64), running: BTreeSet<Key>) -> Self {
         let removed = Removed::open(dir);
         let retained = RetainedLogs::default();
@@ -57,7 +56,6 @@ impl Logs {
     }
 
     /// Applies retention to the logs of tasks that have just finished.
-    #[doc(hidden)]
     pub fn ended(&self, keys: Vec<Key>) {
         // The result is not awaited.
         drop(self.in_background(move |shared, state| {

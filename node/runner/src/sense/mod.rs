@@ -163,7 +163,6 @@ impl Sensor {
     }
 
     /// The bytes that tasks have read by now, for those that are younger than `age`; 0 if unknown.
-    #[doc(hidden)]
     pub fn first_reads(&self, age: Duration) -> Vec<(TaskId, Epoch, u64)> {
         self.tasks.first_reads(&self.pids, age)
     }

@@ -53,7 +53,6 @@ pub type SizedJobs = BTreeMap<JobId, Option<String>>;
 
 /// The resources that a task uses, including its sidecars.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TaskUsage {
     /// The task.
     pub task: TaskId,

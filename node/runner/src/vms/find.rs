@@ -33,7 +33,6 @@ const MAX_OUTPUT: u64 = 64 << 10;
 
 /// The reason why this node cannot run virtual machines.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum QemuError {
     /// The processor architecture is not supported.
     #[error("virtual machines are supported only on x86_64")]
@@ -48,7 +47,6 @@ pub enum QemuError {
 
 /// A failed test run of QEMU.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ProbeError {
     #[error("{reason}")]
     Start { reason: String },

@@ -69,7 +69,6 @@ impl Machine {
     }
 
     /// The ports that are forwarded to the guest.
-    #[doc(hidden)]
     pub fn ports_mut(&mut self) -> &mut [Port] {
         &mut self.vm.ports
     }
@@ -85,7 +84,6 @@ impl Machine {
     }
 
     /// Sets the QEMU to run it with.
-    #[doc(hidden)]
     pub fn run_by(&mut self, qemu: Option<Found>) {
         self.qemu = qemu;
     }

@@ -8,8 +8,8 @@ use std::thread::{scope, spawn};
 use std::time::Duration;
 
 use ppp::v2::{Addresses, Header};
-use starling::network::enter;
 use starling_api::{JobRequest, RestartPolicy};
+use starling_fleet::network::enter;
 
 use super::names::machines;
 use super::private_runtime::PrivateRuntime;

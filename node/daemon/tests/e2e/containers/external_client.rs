@@ -63,7 +63,7 @@ volumes:
 "#;
 
 /// Starts a browser on its own machine, with the published name resolving to the first node.
-fn browser(wires: &starling::network::TestNetwork) -> Browser {
+fn browser(wires: &starling_fleet::network::TestNetwork) -> Browser {
     let rules = format!(
         "--host-resolver-rules=MAP shop.example.com {}",
         wires.host(0)

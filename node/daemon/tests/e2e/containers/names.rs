@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use starling::network::TestNetwork;
+use starling_fleet::network::TestNetwork;
 
 use super::private_runtime::PrivateRuntime;
 use super::runtime::{Runtime, docker};

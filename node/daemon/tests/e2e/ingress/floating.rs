@@ -5,7 +5,7 @@ use std::net::{IpAddr, TcpStream};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use starling::network::TestNetwork;
+use starling_fleet::network::TestNetwork;
 use starling_testing::has_programs;
 
 use super::service;

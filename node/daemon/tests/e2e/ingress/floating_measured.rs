@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use starling::network::TestNetwork;
+use starling_fleet::network::TestNetwork;
 use starling_testing::has_programs;
 use tokio::time::sleep;
 

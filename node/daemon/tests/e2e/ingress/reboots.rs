@@ -42,7 +42,7 @@ pub(crate) fn load(
 ) -> (mpsc::Sender<()>, JoinHandle<Vec<Result<(), String>>>) {
     let (running, stopped) = mpsc::channel();
     let requests = thread::spawn(move || {
-        starling::network::enter(&network).unwrap();
+        starling_fleet::network::enter(&network).unwrap();
         let mut requests = Vec::new();
         while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
             requests.push(thread::spawn(move || request(at)));

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use starling::network::TestNetwork;
+use starling_fleet::network::TestNetwork;
 use starling_testing::has_programs;
 use tokio::process::{Child, Command};
 
