@@ -115,7 +115,7 @@ impl Cluster {
         if node.id == self.me.id {
             return Ok(self.local.output(query));
         }
-        let output = logs::open(&self.net, parse(node)?, query).await;
+        let output = starling_peer::subscribe(&self.net, parse(node)?, &call::Output(query)).await;
         output.map_err(|error| unreachable(node, error))
     }
 }

@@ -127,7 +127,7 @@ pub(crate) fn orderer(host: &str, nodes: &[NodeId]) -> Option<NodeId> {
 }
 
 /// Like [`orderer`], but passes over a node that reports that it cannot order. Each node comes with its report. A node
-/// without one keeps its own hosts and takes over no others, because versions before 0.3.0 behave that way.
+/// without one keeps its own hosts and takes over no others.
 pub(crate) fn acting_orderer(host: &str, nodes: &[(NodeId, Option<bool>)]) -> Option<NodeId> {
     let first = orderer(host, &Vec::from_iter(nodes.iter().map(|(node, _)| *node)))?;
     if !nodes.contains(&(first, Some(false))) {

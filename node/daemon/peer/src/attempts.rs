@@ -199,7 +199,7 @@ mod tests {
         let warning = survey.previous(&task("running", 8, 3, 1)).unwrap().warning;
         assert!(warning.unwrap().ends_with("d (unreachable)"));
         // A node that cannot list its attempts may still serve the latest one.
-        survey.unanswered.push((node("a"), "runs an older version"));
+        survey.unanswered.push((node("a"), "timed out"));
         let source = survey.latest(&task("pending", 8, 4, 0)).unwrap();
         assert_eq!((source.node, source.epoch), (node("a"), 0));
     }
@@ -215,8 +215,8 @@ mod tests {
         explains(&survey, &task("failed", 1, 1, 0), "no previous attempt");
         let retried = task("running", 3, 1, 0);
         explains(&survey, &retried, "wrote no output");
-        survey.unanswered.push((node("b"), "runs an older version"));
-        explains(&survey, &retried, "b (runs an older version)");
+        survey.unanswered.push((node("b"), "timed out"));
+        explains(&survey, &retried, "b (timed out)");
         explains(
             &survey,
             &task("running", 1 << 33, 0, 0),

@@ -149,7 +149,6 @@ calls! {
 
 calls! {
     ContentRequest:
-    pub Results(task: TaskId) -> Option<Files>;
     pub Archive(request: ArchiveRequest) -> ItemStream<api::ArchiveProgress>;
     pub JobResults { job: JobId, first: u32, last: u32 } -> Vec<(u32, Files)>;
     pub KeepResults(task: TaskId, epoch: Epoch, content: (Digest, u64)) -> ();

@@ -33,8 +33,6 @@ pub enum ContentRequest {
         parts: Vec<VolumePart>,
         from: NodeId,
     },
-    /// A task's collected output files: `Option<Results>` within a `Result`.
-    Results(TaskId),
     /// Exports or imports a volume: `ArchiveProgress` items, each within a `Result`.
     Archive(ArchiveRequest),
     /// Registers the caller as downloading a content until it closes the stream. Each item lists the earlier downloaders

@@ -68,7 +68,7 @@ pub enum PeerRequest {
     Tasks { job: JobId, tasks: Vec<u32> },
     /// The subset of these jobs that the node owns or hosts.
     Known(Vec<JobId>),
-    /// The node's events. Older nodes ignore `since_ms` and return more.
+    /// The node's events.
     Events {
         follow: bool,
         new_only: bool,
@@ -310,15 +310,6 @@ impl PeerRequest {
             Self::MakeFaults(_) | Self::Faults | Self::EndFaults(_)
         )
     }
-
-    /// The fallback for older nodes that do not understand this request. Its response has the same type, but may
-    /// contain more items.
-    const fn for_older(&self) -> Option<Self> {
-        match self {
-            Self::Find(_) => Some(Self::Jobs),
-            _ => None,
-        }
-    }
 }
 
 /// The other daemons, as one node calls them.
@@ -346,16 +337,10 @@ pub async fn ask<T: DeserializeOwned>(
     node: NodeId,
     call: &impl Call<Reply = T>,
 ) -> Result<T, ApiError> {
-    let request = &call.request().into();
-    match (ask_once(net, node, request).await, request.for_older()) {
-        (Err(error), Some(older)) if error.code == codes::BAD_REQUEST => {
-            ask_once(net, node, &older).await
-        }
-        (answer, _) => answer,
-    }
+    ask_request(net, node, &call.request().into()).await
 }
 
-async fn ask_once<T: DeserializeOwned>(
+async fn ask_request<T: DeserializeOwned>(
     net: &dyn Peers,
     node: NodeId,
     request: &PeerRequest,
@@ -478,7 +463,7 @@ mod tests {
         }
     }
 
-    /// Requests that nodes of every released version understand.
+    /// Requests that nodes of the previous release understand.
     fn requests() -> Vec<PeerRequest> {
         let job = JobId(0x0123_4567_89ab_cdef);
         let task = TaskId { job, index: 1 };
@@ -515,7 +500,6 @@ mod tests {
             PeerRequest::Key("nightly".into()),
             PeerRequest::Content(ContentRequest::Hold(job)),
             PeerRequest::Content(ContentRequest::Have(ExportSource::Image("app:1".into()))),
-            PeerRequest::Content(ContentRequest::Results(task)),
             PeerRequest::Residents,
             PeerRequest::Metrics,
             PeerRequest::Audit(starling_api::AuditQuery::default()),

@@ -75,7 +75,7 @@ pub struct Entry {
     pub is_removed: bool,
     /// The nodes that have been given the value.
     pub exposed: BTreeSet<NodeId>,
-    /// `None` if an older node stored or forwarded the version.
+    /// `None` for a version that a release before 0.4.0 stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<Order>,
 }
@@ -145,7 +145,7 @@ pub enum SecretCall {
     Uses,
     /// The secret that a task on the node waits for, as a message.
     Waiting(TaskId),
-    /// Whether a job may still have tasks, if the node has its record. Older nodes refuse this request and those below.
+    /// Whether a job may still have tasks, if the node has its record.
     IsUnfinished(JobId),
     /// Those of these versions that are removed.
     Removed(Vec<SecretId>),

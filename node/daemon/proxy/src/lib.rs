@@ -9,7 +9,7 @@
 //!                           │  ▲──── service, datagrams: TCP and UDP by name
 //!                           ├ local ─────────────────────────────────────────▶ a task on this node
 //!                           └ links ┬ TLS ──▶ the proxy of another node ─────▶ its task
-//!                                   └ daemon: a call to a relayed or older node
+//!                                   └ daemon: a call to a relayed node
 //! ```
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]

@@ -21,7 +21,7 @@ use crate::protocol::{
     Cluster, Credential, Hello, Label, Notice, Order, Program, REJOIN_TIME, Role, Routes, Usage,
 };
 use crate::router::{Router, State};
-use crate::service::{self, Proxy};
+use crate::service::Proxy;
 use crate::{View, datagrams, wait};
 
 /// Time without a daemon after which the proxy accepts no new connections, because its state is out of date.
@@ -303,7 +303,7 @@ impl Process {
             Order::Cluster(cluster) => self.cluster = cluster,
             Order::Routes(routes) => self.present.routes = Some(routes),
             Order::Certificates(certificates) => self.present.certificates = certificates,
-            Order::Link | Order::Relay(_) => self.take_connection(&order, descriptors),
+            Order::Link => self.take_link(descriptors),
             Order::Answer(number, answer) => self
                 .daemon
                 .answer(number, answer.map(|it| (it, descriptors.pop()))),
@@ -397,18 +397,15 @@ impl Process {
         Ok(())
     }
 
-    fn take_connection(&self, order: &Order, descriptors: Vec<OwnedFd>) {
+    fn take_link(&self, descriptors: Vec<OwnedFd>) {
         let Some(Parts { router, .. }) = &self.parts else {
             return;
         };
         let mut streams = descriptors
             .into_iter()
             .map(|it| TcpStream::from_std(it.into()));
-        match (order, streams.next(), streams.next()) {
-            (Order::Link, Some(Ok(stream)), None) => router.accept_link(stream),
-            (Order::Relay(key), Some(Ok(client)), Some(Ok(task))) => {
-                tokio::spawn(service::resume(Arc::clone(router), [client, task], *key));
-            }
+        match streams.next() {
+            Some(Ok(stream)) => router.accept_link(stream),
             _ => tracing::warn!("a connection was dropped, because too many files are open"),
         }
     }

@@ -38,8 +38,6 @@ pub enum Order {
     Certificates(Arc<Vec<Credential>>),
     /// With a connection to the cluster port that begins a link.
     Link,
-    /// With the sockets of a client and a task, between which a daemon without a proxy has relayed.
-    Relay(Option<Key>),
     /// Answers the [`Notice::Ask`] with this number.
     Answer(u64, Result<Answer, String>),
     /// Requests a [`Notice::Usage`] with this number.
@@ -96,10 +94,6 @@ pub enum Label {
     Listener(u64, Transport, SocketAddrV4),
     /// A listener of the ingress, by whether it is for HTTPS, and its configured address.
     Ingress(bool, SocketAddr),
-    /// One of two consecutive sockets between which a daemon without a proxy has relayed bytes.
-    Relayed,
-    /// The same, for a placement whose connections are reported.
-    RelayedTo(Key),
 }
 
 /// The use that the proxy makes of a descriptor.

@@ -14,9 +14,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
 use crate::connection::{Channel, Connection, Stream};
-use crate::endpoint::{Key, Service};
+use crate::endpoint::Service;
 use crate::exchanges::TurnCounter;
-use crate::meters::Purpose;
 use crate::protocol::ServicePort;
 use crate::router::Router;
 use crate::{relay, splice};
@@ -134,24 +133,6 @@ impl Proxy {
             Stream::Right(task) => relay::observed(client, task, observe).await,
         }
     }
-}
-
-/// Continues a connection to a local task that a daemon without a proxy has paused.
-pub(crate) async fn resume(
-    router: Arc<Router>,
-    [mut client, mut task]: [TcpStream; 2],
-    key: Option<Key>,
-) {
-    let _permit = router.outbound.try_acquire();
-    let counted = key.map(|key| {
-        router
-            .meters
-            .count(key, (router.me, true), None, Purpose::Proxy)
-    });
-    let turns = counted.map(TurnCounter::new);
-    let observe = |sender| turns.iter().for_each(|it| it.observe(sender));
-    // After an error, both connections are closed.
-    let _ = splice::both_ways(&mut client, &mut task, observe).await;
 }
 
 #[cfg(test)]

@@ -56,7 +56,7 @@ impl<'a> History<'a> {
         others.filter(|entry| !was_known(entry)).collect()
     }
 
-    /// The number of the next version. It exceeds all others, because older nodes order by it.
+    /// The number of the next version. It exceeds all others, because versions without an order are sorted by it.
     pub(crate) fn next_number(&self) -> u32 {
         let numbers = self.0.iter().map(|(_, entry)| entry.id.version.number);
         numbers.max().map_or(1, |last| last.saturating_add(1))

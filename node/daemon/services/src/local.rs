@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::directory::Directory;
 use crate::endpoint::{Endpoint, EndpointSet, Key, Metering, Sleeper};
 use crate::names::{Client, is_in_cluster};
-use crate::routes::{self, CLOSED_PORT};
+use crate::routes;
 use crate::seen_ports::SeenPorts;
 use crate::task_port::{self, Port};
 
@@ -206,7 +206,7 @@ impl LocalEndpoints {
         {
             let key = endpoint.key();
             for (inside, at) in &mut endpoint.led {
-                if at.port() == 0 && *inside != CLOSED_PORT {
+                if at.port() == 0 {
                     let port = |port| self.network.dynamic_port(key, port, Transport::Tcp);
                     at.set_port(port(*inside).or_else(|| port(0)).unwrap_or(0));
                 }
@@ -553,7 +553,6 @@ fn external_addresses(spec: &JobSpec) -> Vec<(u16, SocketAddr)> {
             task_port::from_outside(spec, port)?,
         ))
     })
-    .chain(routes::closed_address(spec))
     .collect()
 }
 
@@ -602,12 +601,10 @@ pub(crate) mod tests {
         for (expose, expected) in [(vec![0], 80), (vec![80, 0], 81)] {
             let spec = JobSpec {
                 expose,
-                publish: vec!["a.b".parse().unwrap(), "c.d=9".parse().unwrap()],
                 ..JobSpec::default()
             };
-            let key = endpoint(0).key();
-            let names = endpoint_of(&spec, key, 0).publish;
-            assert_eq!((names[0].port, names[1].port), (expected, 9));
+            let ports = [0, 9].map(|port| service_port(&spec, port));
+            assert_eq!(ports, [expected, 9]);
             assert!(declared_ports(&spec).any(|(_, port)| port == 0));
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use starling_api::{ApiError, codes};
+use starling_api::ApiError;
 use starling_engine::Engine;
 use starling_gossip::MemberState;
 use starling_peer::PeerRequest;
@@ -24,8 +24,6 @@ starling_peer::calls! { PeerRequest: pub Endpoints -> starling_api::ItemStream<E
 const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
 /// Delay before an ended subscription is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The retry delay for a member that runs a version without service discovery.
-const OLD_VERSION_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Subscribes to all live members, once `enabled` becomes true.
 pub(crate) async fn follow(directory: Directory, mut enabled: watch::Receiver<bool>) {
@@ -95,13 +93,7 @@ async fn subscribe(directory: Directory, node: NodeId) {
         let problem = listen(&directory, node).await;
         directory.set_endpoints_of(node, None);
         tracing::debug!(node = %node.short(), ?problem, "the endpoint subscription to a member ended");
-        let is_older = problem.is_some_and(|problem| problem.code == codes::BAD_REQUEST);
-        sleep(if is_older {
-            OLD_VERSION_RETRY_DELAY
-        } else {
-            RETRY_DELAY
-        })
-        .await;
+        sleep(RETRY_DELAY).await;
     }
 }
 

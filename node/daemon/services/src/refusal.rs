@@ -75,7 +75,7 @@ mod tests {
     #[tokio::test]
     async fn a_held_client_connects_only_once_the_port_opens() {
         let socket = bind(Transport::Tcp, SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let listener = Descriptors::default().register(Label::Relayed, socket);
+        let listener = Descriptors::default().register(Label::Namespace(0), socket);
         let probe = bind(Transport::Tcp, SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0)).unwrap();
         if let Err(error) = SockRef::from(&probe).attach_filter(&DROP_ALL) {
             assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied);

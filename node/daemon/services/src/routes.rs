@@ -1,10 +1,8 @@
 //! The routes that jobs publish, whether or not their tasks are ready.
 //!
-//! The owners and the hosts of a job report its routes. Older ingress nodes read only [`Endpoint::publish`], where a
-//! name that they cannot serve correctly has [`CLOSED_PORT`].
+//! The owners and the hosts of a job report its routes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +13,9 @@ use starling_wire::{JobId, JobSpec, NodeId, Publish};
 use tokio::time::{Instant, timeout};
 
 use crate::directory::{Changes, Directory};
-use crate::endpoint::{Endpoint, EndpointSet, JobRoutes};
+use crate::endpoint::{EndpointSet, JobRoutes};
 use crate::local::service_port;
 
-/// A port that no task has. An older ingress node responds with 502 instead of choosing another job's shorter path.
-pub(crate) const CLOSED_PORT: u16 = 0;
 /// Time for which a job keeps its routes after all nodes that reported them have become unreachable.
 const UNREACHABLE_TTL: Duration = Duration::from_secs(3_600);
 /// Maximum number of jobs that keep their routes in that way.
@@ -54,33 +50,19 @@ pub(crate) fn read(engine: &Engine) -> Vec<JobRoutes> {
     specs.map(|(job, spec)| routes_of(job, spec)).collect()
 }
 
-/// The value of [`Endpoint::publish`]. Older nodes do not normalize paths, so one restricted route closes all of the
-/// job's paths on its host.
+/// The names that a job's endpoints carry. They have no port, so that no ingress can serve one without its route's options.
 pub(crate) fn endpoint_names(spec: &JobSpec) -> Vec<Publish> {
-    let is_closed = |name: &Publish| {
-        let mut routes = spec.routes.iter();
-        routes.any(|it| it.name.host == name.host && it.options.restricts_access())
-    };
     let plain = spec.publish.iter().map(|name| Publish {
-        port: match is_closed(name) {
-            true => CLOSED_PORT,
-            false => service_port(spec, name.port),
-        },
+        port: 0,
         ..name.clone()
     });
     let routes = spec.routes.iter().filter(|route| !route.is_wildcard());
     let routes = routes.map(|route| Publish {
         host: route.name.host.clone(),
         path: route.name.path.trim_end_matches('/').to_owned(),
-        port: CLOSED_PORT,
+        port: 0,
     });
     plain.chain(routes).collect()
-}
-
-/// The entry of [`Endpoint::led`] that makes an older node's Traefik configuration keep the closed names.
-pub(crate) fn closed_address(spec: &JobSpec) -> Option<(u16, SocketAddr)> {
-    let address = (Ipv4Addr::UNSPECIFIED, CLOSED_PORT).into();
-    (!spec.routes.is_empty()).then_some((CLOSED_PORT, address))
 }
 
 /// A job's routes, and the nodes that last reported them.
@@ -100,18 +82,12 @@ impl Entries {
         let previous = std::mem::take(&mut self.0);
         for (node, report) in reports {
             for routes in &report.routes {
-                self.add(*node, routes.job, || routes.clone());
-            }
-        }
-        // Older nodes report names only with their endpoints.
-        for (node, report) in reports {
-            let sleepers = report.sleepers.iter().map(|it| &it.endpoint);
-            let endpoints = report.endpoints.iter().chain(sleepers);
-            for Endpoint { task, publish, .. } in endpoints.filter(|it| !it.publish.is_empty()) {
-                let routes = publish.iter().cloned().map(Route::from);
-                self.add(*node, task.job, || {
-                    JobRoutes::new(task.job, routes.collect())
+                let entry = self.0.entry(routes.job).or_insert_with(|| Entry {
+                    routes: Arc::new(routes.clone()),
+                    reporters: BTreeSet::new(),
+                    lost_at: None,
                 });
+                entry.reporters.insert(*node);
             }
         }
         let reachable: BTreeSet<NodeId> = reports.iter().map(|(node, _)| *node).collect();
@@ -122,15 +98,6 @@ impl Entries {
                 self.0.entry(job).or_insert(entry);
             }
         }
-    }
-
-    fn add(&mut self, node: NodeId, job: JobId, routes: impl FnOnce() -> JobRoutes) {
-        let entry = self.0.entry(job).or_insert_with(|| Entry {
-            routes: Arc::new(routes()),
-            reporters: BTreeSet::new(),
-            lost_at: None,
-        });
-        entry.reporters.insert(node);
     }
 }
 
@@ -177,15 +144,14 @@ mod tests {
     use crate::local::tests::endpoint;
 
     #[test]
-    fn older_nodes_cannot_serve_a_host_with_a_restricted_route() {
+    fn the_names_of_an_endpoint_have_no_port_and_no_wildcard() {
         let route = |text| Route::parse(text, PathMatch::StartsWith).unwrap();
-        let mut spec = JobSpec {
+        let spec = JobSpec {
             publish: vec!["a.b=80".parse().unwrap(), "c.d=80".parse().unwrap()],
             routes: vec![route("a.b/admin/=80"), route("c.d/x=80"), route("*.e=80")],
             ..JobSpec::default()
         };
-        spec.routes[0].options.allow = vec!["10.0.0.0/8".parse().unwrap()];
-        let names = ["a.b=0", "c.d=80", "a.b/admin=0", "c.d/x=0"];
+        let names = ["a.b=0", "c.d=0", "a.b/admin=0", "c.d/x=0"];
         assert_eq!(endpoint_names(&spec), names.map(|it| it.parse().unwrap()));
     }
 
@@ -193,19 +159,17 @@ mod tests {
     fn routes_outlive_unreachable_nodes_but_not_their_job() {
         let (mut entries, now) = (Entries::default(), Instant::now());
         let (a, b, job) = (NodeId([1; 32]), NodeId([2; 32]), endpoint(0).task.job);
-        let (mut owner, mut older, empty) = <(EndpointSet, EndpointSet, EndpointSet)>::default();
+        let (mut owner, empty) = <(EndpointSet, EndpointSet)>::default();
         let route = Route::parse("a.b=80", PathMatch::Exact).unwrap();
         owner.routes = vec![JobRoutes::new(job, vec![route])];
-        older.endpoints = vec![endpoint(0)];
-        older.endpoints[0].publish = vec!["a.b=80".parse().unwrap()];
-        entries.update(now, &[(a, &older), (b, &owner)]);
+        entries.update(now, &[(a, &empty), (b, &owner)]);
         assert_eq!(*entries.0[&job].routes, owner.routes[0]);
         entries.update(now, &[]);
         assert_eq!(entries.0.len(), 1);
         entries.update(now, &[(b, &empty)]);
         assert!(entries.0.is_empty());
 
-        entries.update(now, &[(a, &older)]);
+        entries.update(now, &[(a, &owner)]);
         entries.update(now, &[(b, &empty)]);
         assert_eq!(entries.0.len(), 1);
         entries.update(now + UNREACHABLE_TTL, &[(b, &empty)]);

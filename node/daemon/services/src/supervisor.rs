@@ -3,7 +3,6 @@
 
 mod cluster;
 mod launch;
-mod legacy;
 mod session;
 
 use std::collections::BTreeMap;
@@ -15,7 +14,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use starling_api::HealthLevel;
 use starling_net::Net;
-use starling_proxy::protocol::{Cluster, Credential, Label, Order, Program, REJOIN_TIME, Routes};
+use starling_proxy::protocol::{Cluster, Credential, Order, Program, REJOIN_TIME, Routes};
 use starling_units::Backoff;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -108,19 +107,6 @@ impl Supervisor {
             .unwrap_or_else(|_| data_dir.to_owned());
         let found = launch::find(&dir, supervisor.descriptors()).await;
         *lock(&supervisor.0.found) = (dir, found);
-        let mut inherited = legacy::inherit(std::io::stdin()).into_iter();
-        while let Some((label, file)) = inherited.next() {
-            let key = match label {
-                Label::Relayed => None,
-                Label::RelayedTo(key) => Some(key),
-                _ => {
-                    supervisor.descriptors().inherit(label, file);
-                    continue;
-                }
-            };
-            let files = std::iter::once(file).chain(inherited.next().map(|it| it.1));
-            supervisor.pass((Order::Relay(key), files.collect()));
-        }
         supervisor
     }
 

@@ -127,7 +127,6 @@ async fn joined(
         if there.len() > 1 && (!needs_seed || there.iter().any(|node| seeds.contains(&node.id))) {
             return Ok(u64::try_from(there.len()).unwrap_or(u64::MAX));
         }
-        // A daemon of an earlier version does not list its links.
         let links = client.links().await.map(|links| links.items);
         for link in links.unwrap_or_default() {
             if let Some(error) = link.error.filter(|_| seeds.contains(&link.node.id)) {

@@ -133,7 +133,7 @@ fn decode(response: &[u8]) -> Option<Earlier> {
 }
 
 impl Contents {
-    /// Registers a download at its holder. Returns `None` if the holder is of an earlier version.
+    /// Registers a download at its holder. Returns `None` if the holder does not accept it.
     pub(crate) async fn register(
         &self,
         holder: NodeId,

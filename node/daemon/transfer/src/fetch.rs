@@ -297,7 +297,7 @@ impl Contents {
     }
 
     /// Keeps a window of requests in flight: a few small ones on a slow link, and many large ones on a fast one. The
-    /// holder's budget protects its uplink; this window protects the downlink, also from holders of earlier versions.
+    /// holder's budget protects its uplink; this window protects the downlink.
     /// Streams without a request are left in `idle`, and may still be writing.
     async fn download(
         &self,

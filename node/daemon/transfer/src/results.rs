@@ -5,12 +5,12 @@ use std::sync::LazyLock;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use starling_api::{ApiError, TaskResults, TaskView, codes};
+use starling_api::{TaskResults, TaskView};
 use starling_content::{CHUNK, MAX_LIST, Part, ResultStore, Results, pack_files};
 use starling_peer::content::{ContentRequest, READ_TIMEOUT};
 use starling_peer::{PeerRequest, ask, open};
 use starling_peer::{Peers, call};
-use starling_wire::{Digest, JobId, NodeId, TaskId};
+use starling_wire::{Digest, JobId, NodeId};
 use tokio::time::timeout;
 
 /// Maximum number of tasks per request, so that a node responds within the default timeout.
@@ -64,23 +64,7 @@ impl Search<'_> {
         {
             match answer {
                 Ok(records) => page.add(node, records),
-                Err(ApiError { code, .. }) if code == codes::BAD_REQUEST => {
-                    self.ask_older_host(job, node, page).await;
-                }
                 Err(_) => self.others.retain(|other| *other != node),
-            }
-        }
-    }
-
-    /// An older node has only the results of its own tasks, and reports them one by one.
-    async fn ask_older_host(&self, job: JobId, node: NodeId, page: &mut Page<'_>) {
-        let mut hosted = page.open.clone();
-        hosted.retain(|_, (_, host)| *host == node);
-        for index in hosted.into_keys() {
-            let request = call::Results(TaskId { job, index });
-            match ask(self.net, node, &request).await {
-                Ok(found) => page.add(node, found.map(|results| (index, results))),
-                Err(_) => break,
             }
         }
     }

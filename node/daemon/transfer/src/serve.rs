@@ -62,10 +62,6 @@ impl Contents {
                 self.send(&call::KeepResults::reply(&kept), &mut reply)
                     .await
             }
-            ContentRequest::Results(task) => {
-                let answer = call::Results::reply(&Ok(self.local_results(task)));
-                self.send(&answer, &mut reply).await
-            }
         };
         if sent.is_some() {
             let _ = reply.finish().await;

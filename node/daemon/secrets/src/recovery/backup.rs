@@ -122,8 +122,7 @@ impl Secrets {
         let announced = nodes.into_iter().map(|node| async move {
             match self.ask(node, call).await {
                 Ok(manifests) => self.apply_removals(manifests).await.is_ok(),
-                // An older node does not know the request.
-                Err(error) => error.code == codes::BAD_REQUEST,
+                Err(_) => false,
             }
         });
         Ok(join_all(announced).await.into_iter().all(|is_done| is_done))

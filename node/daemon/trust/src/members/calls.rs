@@ -99,7 +99,7 @@ fn rule(request: &PeerRequest) -> Rule {
         ) => Rule::Ingress,
         // A host needs images, disks and inputs from nodes that do not know its tasks.
         Peer::Content(Content::Have(_) | Content::Export { .. }) => Rule::Member,
-        Peer::Content(Content::Results(_) | Content::JobResults { .. }) => Rule::Member,
+        Peer::Content(Content::JobResults { .. }) => Rule::Member,
         // Only a content's list reveals the hashes of its chunks.
         Peer::Content(Content::Chunks { .. } | Content::Download(_)) => Rule::Member,
         Peer::Content(Content::List(name)) => Rule::Content(*name),

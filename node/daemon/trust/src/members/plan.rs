@@ -9,11 +9,6 @@ use super::node_role;
 use super::view::Snapshot;
 use crate::join::Membership;
 
-/// The first protocol version with a membership log.
-const FIRST_PROTOCOL: u32 = 10;
-/// The first protocol version with isolated projects.
-pub(super) const ISOLATION_PROTOCOL: u32 = 14;
-
 pub(super) fn impossible(problem: impl Into<String>, remedy: impl Into<String>) -> ApiError {
     ApiError::new(codes::IMPOSSIBLE, problem).with_remedy(remedy)
 }
@@ -144,7 +139,6 @@ impl Snapshot {
         subjects.filter_map(confirm).collect()
     }
 
-    /// Refuses while a member would ignore the isolation.
     pub(super) fn isolate(&self, project: &str) -> Result<Action, ApiError> {
         if project.is_empty() {
             let problem = "the jobs without a project cannot be isolated";
@@ -154,20 +148,7 @@ impl Snapshot {
             let problem = "isolation needs a membership log";
             return Err(impossible(problem, "run `starling trust enable`"));
         }
-        let action = self.roster.isolation(project);
-        let old = self
-            .below(ISOLATION_PROTOCOL)
-            .find(|it| self.roster.is_admin(it));
-        match old.filter(|_| !self.has_done(&action)) {
-            Some(node) => Err(impossible(
-                format!(
-                    "admin {} runs a version without isolation",
-                    self.node(&node).label()
-                ),
-                "upgrade it, or remove it with `starling nodes rm`",
-            )),
-            None => Ok(action),
-        }
+        Ok(self.roster.isolation(project))
     }
 
     pub(super) fn grant(
@@ -227,16 +208,11 @@ impl Snapshot {
     pub(super) fn lock(&self) -> Result<Action, ApiError> {
         let live = self.known.iter();
         let live = live.filter(|(node, it)| it.is_live && self.roster.is_member(node));
-        let obstacles = live.filter_map(|(node, known)| {
-            let text = if known.protocol < FIRST_PROTOCOL {
-                "runs a version without a membership log; upgrade it".to_owned()
-            } else if self.admission(node) == Admission::Unlisted {
-                let id = node.short();
-                format!("is not in the membership log; run `starling trust confirm {id}` or `starling expel {id} --force`")
-            } else {
-                return None;
-            };
-            Some((self.node(node), text))
+        let unlisted = live.filter(|(node, _)| self.admission(node) == Admission::Unlisted);
+        let obstacles = unlisted.map(|(node, _)| {
+            let id = node.short();
+            let text = format!("is not in the membership log; run `starling trust confirm {id}` or `starling expel {id} --force`");
+            (self.node(node), text)
         });
         let error = ApiError::new(codes::IMPOSSIBLE, "locking would cut off live nodes");
         let error = obstacles.fold(error, |all, (node, text)| all.with_detail(Some(node), text));

@@ -21,8 +21,6 @@ const TOKEN_ID_LEN: usize = 10;
 pub(super) struct NodeStatus {
     pub(super) name: String,
     pub(super) is_live: bool,
-    /// Its protocol version; 0 if that is unknown.
-    pub(super) protocol: u32,
     /// The volumes whose home it is.
     pub(super) volumes: Vec<String>,
 }
@@ -105,7 +103,6 @@ impl Snapshot {
             let known = NodeStatus {
                 name: node.name,
                 is_live: member.as_ref().is_some_and(|it| it.state.is_live()),
-                protocol: member.and_then(|it| it.fixed).map_or(0, |it| it.protocol),
                 volumes: homes.map(|home| home.volume.clone()).collect(),
             };
             Some((id, known))
@@ -237,14 +234,6 @@ impl Snapshot {
         all.filter(|it| {
             !it.is_revoked && it.check_expiry(self.date) != Err(TrustError::TokenExpired)
         })
-    }
-
-    /// The members that are known to run a version before `protocol`.
-    pub(super) fn below(&self, protocol: u32) -> impl Iterator<Item = NodeId> {
-        let old = self.known.iter().filter(move |(node, it)| {
-            (1..protocol).contains(&it.protocol) && self.roster.is_member(node)
-        });
-        old.map(|(node, _)| *node)
     }
 
     /// The result of an action that has been applied.

@@ -7,7 +7,6 @@ use starling_engine::trust::{CLOCK_TOLERANCE, Conflict, Mode};
 use starling_wire::NodeId;
 use starling_wire::trust::{Action, KeyId, UserRole};
 
-use super::plan::ISOLATION_PROTOCOL;
 use super::view::{Snapshot, token_id};
 
 /// The warnings that other nodes may not have.
@@ -43,14 +42,6 @@ impl Snapshot {
         let others = roster.conflicts().iter();
         let others = others.filter(|it| matches!(it, Conflict::OtherGenesis(_)));
         warnings.extend(others.map(ToString::to_string));
-        if !roster.isolated().is_empty() {
-            warnings.extend(self.below(ISOLATION_PROTOCOL).filter(|it| roster.is_admin(it)).map(|node| {
-                format!(
-                    "admin {} runs a version without isolation, and does not isolate the jobs that it accepts; upgrade it",
-                    self.node(&node).label()
-                )
-            }));
-        }
         warnings.extend(self.own_warnings());
         warnings
     }
