@@ -3,7 +3,7 @@
 //! cost a second program start, which is most of the cost of a short task. [`logs`] reads the output of tasks, and [`sense`]
 //! measures the host.
 //!
-//! Use this package through `starling-exec`. The hidden modules are for that package only, and are not a stable API.
+//! Use this package through `starling-exec`.
 
 pub mod cgroup;
 pub mod client;

@@ -15,6 +15,8 @@ use crate::launch::{Allocation, Launch, TaskLimits};
 
 /// The protocol version.
 pub(crate) const VERSION: u8 = 1;
+/// The version of this program.
+pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// Maximum size of a frame, in bytes, excluding the length prefix.
 pub(crate) const MAX_FRAME: usize = 16 << 20;
 /// Size in bytes at which a frame is closed and the next one is started.
@@ -69,6 +71,8 @@ pub(crate) struct Settings {
     pub(crate) knows_contexts: bool,
     /// Whether the daemon can decode [`Event::CanIsolate`].
     pub(crate) knows_isolation: bool,
+    /// Whether the daemon can decode [`Event::Release`].
+    pub(crate) knows_release: bool,
 }
 
 impl Default for Settings {
@@ -84,6 +88,7 @@ impl Default for Settings {
             knows_resizing: false,
             knows_contexts: false,
             knows_isolation: false,
+            knows_release: false,
         }
     }
 }
@@ -112,6 +117,8 @@ pub(crate) enum Event {
     Context(TaskId, Epoch, Option<TaskContext>),
     /// The runner isolates projects. Precedes [`Event::Ready`], if the hello asked for it.
     CanIsolate,
+    /// The runner's [`RELEASE`]. Precedes [`Event::Ready`], if the hello asked for it. Runners before 0.5.0 send none.
+    Release(String),
 }
 
 /// Why a frame is invalid.

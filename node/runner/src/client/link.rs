@@ -18,7 +18,7 @@ use super::ExecConfig;
 use super::drive::await_exit;
 use crate::launch::Allocation;
 use crate::open_files::with_original_limit;
-use crate::protocol::{Event, FrameError, FrameReader, Request, VERSION, push_frame};
+use crate::protocol::{Event, FrameError, FrameReader, RELEASE, Request, VERSION, push_frame};
 use crate::{ExecError, cgroup, paths, runner};
 
 /// Maximum time for a runner to respond. It may have to kill orphans first.
@@ -44,6 +44,8 @@ pub(super) struct Link {
     pub(super) can_resize: bool,
     pub(super) has_contexts: bool,
     pub(super) can_isolate: bool,
+    /// Whether the runner is of this program's release.
+    is_current: bool,
 }
 
 /// Connects to the directory's runner, starting one if none responds.
@@ -87,11 +89,11 @@ pub(super) async fn open(config: &ExecConfig) -> Result<Link, ExecError> {
     }
 }
 
-/// Like [`open`], but replaces a runner of an earlier version if it has no tasks. It would otherwise stay for as long as
+/// Like [`open`], but replaces a runner of another release if it has no tasks. It would otherwise stay for as long as
 /// a daemon is connected.
 pub(super) async fn open_current(config: &ExecConfig) -> Result<Link, ExecError> {
     let link = open(config).await?;
-    let is_idle = !link.can_isolate && link.allocations.is_empty();
+    let is_idle = !link.is_current && link.allocations.is_empty();
     if !is_idle || !cgroup::is_replaceable(&runner::tag(&config.dir), &config.exe, link.pid) {
         if !link.has_contexts {
             tracing::warn!(
@@ -133,6 +135,7 @@ async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, Exec
     let mut early = Vec::new();
     let (mut ready, mut can_resize, mut has_contexts) = (None, false, false);
     let mut can_isolate = false;
+    let mut is_current = false;
     while ready.is_none() {
         if socket.read_buf(reader.buffer()).await.map_err(broken)? == 0 {
             return Err(ExecError::Protocol(
@@ -149,6 +152,7 @@ async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, Exec
                     Event::CanResize => can_resize = true,
                     Event::HasContexts => has_contexts = true,
                     Event::CanIsolate => can_isolate = true,
+                    Event::Release(release) => is_current = release == RELEASE,
                     other => early.push(other),
                 }
             }
@@ -164,6 +168,7 @@ async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, Exec
         can_resize,
         has_contexts,
         can_isolate,
+        is_current,
     })
 }
 

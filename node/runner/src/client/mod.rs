@@ -93,6 +93,7 @@ impl ExecConfig {
             knows_resizing: true,
             knows_contexts: true,
             knows_isolation: true,
+            knows_release: true,
         }
     }
 }

@@ -162,6 +162,7 @@ impl TaskTracker {
             | Event::CanResize
             | Event::HasContexts
             | Event::CanIsolate
+            | Event::Release(_)
             | Event::Context(..) => None,
         }
     }

@@ -7,7 +7,7 @@ use starling_wire::Outcome;
 
 use super::tasks::Entry;
 use crate::launch::{Allocation, Launch};
-use crate::protocol::{Event, Request};
+use crate::protocol::{Event, RELEASE, Request};
 use crate::runner::Key;
 use crate::runner::core::Runner;
 use crate::runner::journal::Record;
@@ -92,6 +92,9 @@ impl Runner {
         }
         if self.settings.knows_isolation {
             daemon.push(Event::CanIsolate);
+        }
+        if self.settings.knows_release {
+            daemon.push(Event::Release(RELEASE.to_owned()));
         }
         daemon.push(Event::Ready(std::process::id()));
     }
