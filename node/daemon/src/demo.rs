@@ -35,7 +35,7 @@ fn failed(error: &dyn std::error::Error) -> CliError {
     CliError::Other(report(error))
 }
 
-pub(crate) fn demo(args: DemoArgs, load: Duration) -> Result<ExitCode, CliError> {
+pub(crate) fn demo(args: DemoArgs) -> Result<ExitCode, CliError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -84,7 +84,7 @@ pub(crate) fn demo(args: DemoArgs, load: Duration) -> Result<ExitCode, CliError>
         let both = async {
             let right = work(&mut fleet, &plan).await?;
             restart_killed(&mut fleet).await?;
-            target::hold(&mut fleet, &exe, ingress, load).await?;
+            target::hold(&mut fleet, &exe, ingress, args.load).await?;
             Ok::<_, CliError>(right)
         };
         let right = tokio::select! {

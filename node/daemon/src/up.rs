@@ -20,12 +20,12 @@ use starling_cli::CliError;
 use starling_driver::reload;
 use starling_local::identity::DataDir;
 
-use crate::cli::{ExtraArgs, LogFormat, UpArgs};
+use crate::cli::{LogFormat, UpArgs};
 use admission::Entry;
 use machine::Machine;
 
 /// Runs the daemon until it shuts down.
-pub(crate) fn up(args: UpArgs, extra: ExtraArgs) -> Result<ExitCode, CliError> {
+pub(crate) fn up(args: UpArgs) -> Result<ExitCode, CliError> {
     start_log(args.log_format);
     starling_exec::raise_open_files();
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -38,7 +38,7 @@ pub(crate) fn up(args: UpArgs, extra: ExtraArgs) -> Result<ExitCode, CliError> {
         .data_dir
         .clone()
         .map_or_else(starling_cli::default_data_dir, Ok)?;
-    let result = runtime.block_on(run(args, extra, &dir));
+    let result = runtime.block_on(run(args, &dir));
     // A blocked thread, for example on a slow disk, must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_secs(1));
     let fallback = match result {
@@ -98,7 +98,7 @@ fn join_token(args: &UpArgs, data: &DataDir) -> Result<(Option<String>, bool), C
     Ok((Some(text), false))
 }
 
-async fn run(mut args: UpArgs, extra: ExtraArgs, dir: &Path) -> Result<Shutdown, CliError> {
+async fn run(mut args: UpArgs, dir: &Path) -> Result<Shutdown, CliError> {
     // Before the runner and the proxy start.
     if args
         .labels
@@ -126,16 +126,7 @@ async fn run(mut args: UpArgs, extra: ExtraArgs, dir: &Path) -> Result<Shutdown,
     let (created, has_jobs) = (admission.created, admission.has_jobs);
     let joined = async {
         let machine = Machine::open(&args, &data, &admission).await?;
-        services::run(
-            &args,
-            (extra, labels),
-            &data,
-            admission,
-            machine,
-            store,
-            saved,
-        )
-        .await
+        services::run(&args, labels, &data, admission, machine, store, saved).await
     };
     let joined = joined.await;
     if joined.is_err() && unfinished {

@@ -17,8 +17,8 @@ use starling_jobfile::text_file;
 use toml::{Table, Value};
 
 use super::Cli;
+use super::UpArgs;
 use super::explain::Key;
-use super::up_command::UpCommand;
 
 /// The default path for root.
 pub(crate) const SYSTEM: &str = "/etc/starling/config.toml";
@@ -65,9 +65,9 @@ pub(super) fn check(path: Option<PathBuf>, flags: Vec<OsString>) -> Result<ExitC
         .map_err(|error| CliError::Usage(reason(&error)))?;
     if let Some(Ok(up)) = matches
         .subcommand_matches("up")
-        .map(UpCommand::from_arg_matches)
+        .map(UpArgs::from_arg_matches)
     {
-        up.into_args()?;
+        up.with_address_label()?;
     }
     matches
         .subcommand_matches("up")
@@ -319,7 +319,7 @@ mod tests {
             with_file(args.map(OsString::from).collect()).map_err(|error| error.to_string())?;
         let cli = Cli::try_parse_from(args).map_err(|error| error.to_string())?;
         match cli.command {
-            Chosen::Up(args) => args.into_args().map_err(|error| error.to_string()),
+            Chosen::Up(args) => args.with_address_label().map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }

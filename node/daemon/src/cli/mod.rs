@@ -9,7 +9,6 @@ mod help;
 mod ingress_args;
 mod join;
 mod up_args;
-mod up_command;
 
 #[cfg(test)]
 mod reference;
@@ -32,10 +31,8 @@ pub(crate) use config_file::{
     LOADED as LOADED_CONFIG, SYSTEM as SYSTEM_CONFIG, example as config_example,
 };
 pub(crate) use demo_args::DemoArgs;
-use demo_args::DemoCommand;
 pub(crate) use starling_cli::CliError;
 pub(crate) use up_args::{LogFormat, Placement, UpArgs};
-pub(crate) use up_command::ExtraArgs;
 
 /// The default TCP port for links between nodes.
 pub(crate) const DEFAULT_PORT: u16 = 4310;
@@ -66,12 +63,12 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    Up(Box<up_command::UpCommand>),
+    Up(Box<UpArgs>),
     Token(tokens::TokenArgs),
     Join(join::JoinArgs),
     #[command(flatten)]
     Client(starling_cli::Command),
-    Demo(DemoCommand),
+    Demo(DemoArgs),
     Service(ServiceArgs),
     /// Print a commented configuration file for `up`
     Config {
@@ -246,10 +243,7 @@ fn print_usage_error(error: &clap::Error) {
 
 fn dispatch(command: Command) -> Result<ExitCode, CliError> {
     match command {
-        Command::Up(args) => {
-            let extra = args.extra.clone();
-            crate::up::up(args.into_args()?, extra)
-        }
+        Command::Up(args) => crate::up::up(args.with_address_label()?),
         Command::Service(args) => crate::service::service(&args),
         Command::Config { command: None } => config_file::print(),
         Command::Config {
@@ -262,7 +256,7 @@ fn dispatch(command: Command) -> Result<ExitCode, CliError> {
             Ok(ExitCode::SUCCESS)
         }
         Command::Man { dir } => man(&dir),
-        Command::Demo(DemoCommand { args, load }) => crate::demo::demo(args, load),
+        Command::Demo(args) => crate::demo::demo(args),
         Command::Proxy(hidden) => crate::internal_commands::proxy(&hidden.args),
         Command::Digest(hidden) => crate::internal_commands::digest(hidden.args),
         Command::DemoServer => crate::internal_commands::demo_server(),

@@ -1,18 +1,29 @@
 //! The flags of `starling up`.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use starling_backend::notify::Target;
+use starling_cli::CliError;
 use starling_exec::Declaration;
+use starling_local::shipping::Receiver;
 use starling_net::HostPort;
 use starling_placement::items::LABEL_PREFIX;
+use starling_placement::subnet;
+use starling_spec::addresses::MAX_ADDRESSES;
+use starling_spec::labels::INGRESS_ADDRESS;
 
 use super::ingress_args::IngressArgs;
 
-/// The flags of `starling up`.
+/// Run this machine's daemon in the foreground
+///
+/// The first start creates a cluster, unless --join-file or --join is given. Later starts rejoin the same cluster.
+///
+/// SIGTERM or Ctrl-C shuts down gracefully and moves this node's tasks to other nodes. SIGHUP stops only the daemon:
+/// tasks keep running, and the next start adopts them. SIGUSR2 reloads the program and its configuration while tasks
+/// keep running.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct UpArgs {
     /// Configuration file, whose keys are these flags; `starling config` prints a template [default:
@@ -130,7 +141,6 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "KIND=TARGET", value_parser = starling_backend::notify::parse)]
     pub(crate) notify: Vec<Target>,
     #[command(flatten)]
-    #[allow(missing_docs)] // A doc comment would appear in the help.
     pub(crate) ingress: IngressArgs,
     /// Export traces of this node's jobs to an OpenTelemetry collector (OTLP/HTTP with JSON), such as
     /// http://localhost:4318
@@ -161,6 +171,47 @@ pub(crate) struct UpArgs {
     /// Also advertise loopback addresses to other nodes (for tests and demos)
     #[arg(long)]
     pub(crate) advertise_loopback: bool,
+    /// Free address of the LAN, which one of the ingress nodes with this setting holds at a time; repeatable
+    #[arg(long, value_name = "IP", value_delimiter = ',', value_parser = subnet::floating)]
+    ingress_address: Vec<IpAddr>,
+    /// Send the output of this node's tasks to a syslog server (tcp://HOST:PORT or udp://HOST:PORT), or to an
+    /// OpenTelemetry collector (OTLP/HTTP with JSON), such as http://localhost:4318
+    #[arg(long, value_name = "URL")]
+    pub(crate) ship_logs: Option<Receiver>,
+    /// Do not take part in `starling upgrade`
+    #[arg(long)]
+    pub(crate) no_upgrade: bool,
+}
+
+impl UpArgs {
+    /// Checks `ingress_address`, and adds the label from which the engine and the other nodes read it.
+    pub(super) fn with_address_label(mut self) -> Result<Self, CliError> {
+        let Some(label) = subnet::list(&self.ingress_address) else {
+            return Ok(self);
+        };
+        let refuse = |problem: &str| Err(CliError::Usage(format!("ingress_address: {problem}")));
+        if !self.ingress.ingress {
+            return refuse("this node is no ingress; also set `ingress`");
+        }
+        if self.ingress_address.len() > MAX_ADDRESSES {
+            return refuse(&format!("specify at most {MAX_ADDRESSES} addresses"));
+        }
+        for (key, bound) in [
+            ("ingress_http", self.ingress.ingress_http),
+            ("ingress_https", self.ingress.ingress_https),
+        ] {
+            if !bound.ip().is_unspecified()
+                || (bound.is_ipv4() && self.ingress_address.iter().any(IpAddr::is_ipv6))
+            {
+                return refuse(&format!(
+                    "the ingress listens only on {bound}; set `{key}` to [::]:{}",
+                    bound.port()
+                ));
+            }
+        }
+        self.labels.push((INGRESS_ADDRESS.to_owned(), label));
+        Ok(self)
+    }
 }
 
 /// The rule for placing tasks.

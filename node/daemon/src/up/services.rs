@@ -51,7 +51,7 @@ use super::admission::{Admission, Entry};
 use super::machine::{Machine, Network};
 use super::signals::{refused, until_left};
 use super::{Shutdown, failed};
-use crate::cli::{ExtraArgs, Placement, UpArgs};
+use crate::cli::{Placement, UpArgs};
 
 /// Capacity of the driver's queue of volume events.
 const VOLUME_EVENTS: usize = 64;
@@ -62,7 +62,7 @@ const SCRAPED: usize = 64;
 /// Runs a daemon until it shuts down.
 pub(super) async fn run(
     args: &UpArgs,
-    (extra, labels): (ExtraArgs, starling_backend::Labels),
+    labels: starling_backend::Labels,
     data: &DataDir,
     mut admission: Admission,
     mut machine: Machine,
@@ -150,7 +150,7 @@ pub(super) async fn run(
         contents: contents.clone(),
         data: VolumeData::new(rules.volumes(), executor.clone()),
     };
-    let shipper = extra.ship_logs.map(|receiver| {
+    let shipper = args.ship_logs.clone().map(|receiver| {
         let shipper = Shipper::new(shipping::Settings {
             receiver,
             node: me.label().to_owned(),
@@ -217,7 +217,7 @@ pub(super) async fn run(
         tokio::spawn(cluster.clone().watch_backlogs()),
         tokio::spawn(crate::upgrade::follow_log(
             cluster.clone(),
-            !extra.no_upgrade,
+            !args.no_upgrade,
             timeouts.trial,
         )),
     ];
