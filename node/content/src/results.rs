@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use starling_replace::{Durability, replace};
 use starling_spec::Epoch;
 use starling_types::{Digest, JobId, TaskId, Time, codec};
 
@@ -221,9 +222,8 @@ impl ResultStore {
 
     /// Writes a record, and evicts the oldest results that no longer fit.
     fn put(&self, task: TaskId, results: Results) -> io::Result<()> {
-        let part = self.dir.join(format!("{task}.part"));
-        fs::write(&part, codec::encode(&results))?;
-        fs::rename(part, self.dir.join(task.to_string()))?;
+        let path = self.dir.join(task.to_string());
+        replace(&path, &codec::encode(&results), Durability::Cached)?;
         let mut records = self.records();
         records.insert(task, results);
         while records.own.bytes + records.copies.bytes > self.bound

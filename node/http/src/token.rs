@@ -1,8 +1,8 @@
 //! The bearer token of the TCP API, created on first use and stored in the data directory.
 
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::io::{self};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use data_encoding::BASE32_NOPAD;
@@ -55,16 +55,7 @@ pub(crate) fn random() -> io::Result<String> {
 
 /// Replaces a file atomically, with mode 0600.
 pub(crate) fn write_file(data_dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    let draft = data_dir.join(format!(".{name}.new"));
-    let _ = fs::remove_file(&draft);
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&draft)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&draft, data_dir.join(name))
+    starling_replace::replace_private(&data_dir.join(name), text.as_bytes())
 }
 
 #[cfg(test)]

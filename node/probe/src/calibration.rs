@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use starling_replace::{Durability, replace};
 
 use crate::canary::Idle;
 use crate::{Hardware, Kernel, Kind, ProbeError, clock};
@@ -97,11 +98,7 @@ impl Calibration {
     pub fn save(&self, path: &Path) -> Result<(), ProbeError> {
         let written = serde_json::to_vec_pretty(self)
             .map_err(std::io::Error::other)
-            .and_then(|text| {
-                let fresh = path.with_extension("new");
-                fs::write(&fresh, text)?;
-                fs::rename(&fresh, path)
-            });
+            .and_then(|text| replace(path, &text, Durability::Cached));
         written.map_err(|source| ProbeError::Save {
             path: path.to_owned(),
             source,

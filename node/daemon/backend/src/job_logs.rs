@@ -11,7 +11,8 @@ use starling_api::{
 use starling_http::{JobRef, LogsOf};
 pub(crate) use starling_peer::attempts::not_run;
 use starling_peer::attempts::{Source, is_between_attempts};
-use starling_peer::logs::{self, LogQuery, LogRange};
+use starling_peer::call;
+use starling_peer::logs::{LogQuery, LogRange};
 use starling_units::Backoff;
 use starling_wire::{Epoch, JobId, NodeId, TaskId};
 use tokio::sync::mpsc;

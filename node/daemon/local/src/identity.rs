@@ -1,8 +1,8 @@
 //! The node key, the cluster secret and the lock of a data directory. Secret files have mode 0600.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use rand::TryRng;
@@ -259,26 +259,8 @@ fn write_key(path: &Path, key: &[u8; 32]) -> Result<(), IdentityError> {
 
 /// Writes a secret atomically, so that a crash leaves no partial file.
 pub fn write_secret(path: &Path, secret: &[u8]) -> Result<(), IdentityError> {
-    let fresh = path.with_extension("new");
-    let _ = fs::remove_file(&fresh);
-    let write = || -> io::Result<()> {
-        let mut file = OpenOptions::new()
-            .create_new(true)
-            .write(true)
-            .mode(0o600)
-            .open(&fresh)?;
-        // Root may write the file for a daemon that runs as another user.
-        let dir = fs::metadata(path.parent().unwrap_or(path))?;
-        if file.metadata()?.uid() != dir.uid() {
-            fchown(&file, Some(dir.uid()), Some(dir.gid()))?;
-        }
-        file.write_all(secret)?;
-        file.sync_all()?;
-        fs::rename(&fresh, path)?;
-        path.parent()
-            .map_or(Ok(()), |dir| File::open(dir)?.sync_all())
-    };
-    write().map_err(io_error(path, "cannot write the secret"))
+    starling_replace::replace_private(path, secret)
+        .map_err(io_error(path, "cannot write the secret"))
 }
 
 #[cfg(test)]

@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_exec::SharedNetwork;
+use starling_replace::{Durability, replace};
 use starling_wire::Transport;
 use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -289,8 +291,8 @@ impl Shared {
         if let Some(directory) = self.file.parent() {
             tokio::fs::create_dir_all(directory).await?;
         }
-        let temporary = self.file.with_extension("new");
-        tokio::fs::write(&temporary, serde_json::to_vec(assignments)?).await?;
-        tokio::fs::rename(temporary, &self.file).await
+        let path = self.file.clone();
+        let bytes = serde_json::to_vec(assignments)?;
+        spawn_blocking(move || replace(&path, &bytes, Durability::Cached)).await?
     }
 }

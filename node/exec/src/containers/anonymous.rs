@@ -5,14 +5,15 @@
 //! whose task has exited. The daemon removes the slots of deleted jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs::{self};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
+use starling_replace::{Durability, replace};
 use starling_runner::ExecError;
 use starling_runner::launch::{REPLACES_LABEL, SERVICE_LABEL};
 use starling_runner::runner::Key;
@@ -139,12 +140,11 @@ impl Slots {
     }
 
     fn save(&self, name: &str, slot: &Slot) -> io::Result<()> {
-        let part = self.dir.join(format!("{name}.part"));
-        let mut file = File::create(&part)?;
-        file.write_all(&codec::encode(slot))?;
-        file.sync_all()?;
-        fs::rename(part, self.dir.join(name))?;
-        File::open(&self.dir)?.sync_all()
+        replace(
+            &self.dir.join(name),
+            &codec::encode(slot),
+            Durability::Synced,
+        )
     }
 }
 

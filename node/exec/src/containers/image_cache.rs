@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use bollard::errors::Error;
 use bollard::models::ImageInspect;
 use serde::{Deserialize, Serialize};
+use starling_replace::{Durability, replace};
 use starling_wire::codec;
 
 use super::client::{RuntimeClient, is_missing};
@@ -134,9 +135,7 @@ impl ImageCache {
 
     fn save(&self) {
         let rows = codec::encode(&*lock(&self.rows));
-        let part = self.file.with_extension("part");
-        let saved = std::fs::write(&part, rows).and_then(|()| std::fs::rename(&part, &self.file));
-        if let Err(error) = saved {
+        if let Err(error) = replace(&self.file, &rows, Durability::Cached) {
             tracing::warn!(%error, "cannot save the image cache index");
         }
     }

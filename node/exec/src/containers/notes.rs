@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use starling_replace::{DRAFT_SUFFIX, Durability, replace};
 use starling_runner::runner::Key;
 use starling_runner::{ExecError, paths};
 use starling_wire::{Outcome, codec};
@@ -16,8 +17,6 @@ use super::group::Plan;
 
 /// Separates the name of a note from the suffix of its group's files.
 const SEPARATOR: char = '+';
-/// The suffix of a note that is being written.
-const PART: &str = ".part";
 /// Maximum size of a plan, in bytes.
 const MAX_PLAN: usize = 1 << 20;
 /// Maximum size of a note, in bytes.
@@ -131,10 +130,7 @@ impl Notes {
     }
 
     fn write(&self, key: Key, note: &Note) -> io::Result<()> {
-        // Replace atomically, because a partial note is unreadable.
-        let part = self.dir.join(format!("{}-{}{PART}", key.0, key.1));
-        fs::write(&part, codec::encode(note))?;
-        fs::rename(part, self.path(key))
+        replace(&self.path(key), &codec::encode(note), Durability::Cached)
     }
 
     /// Deletes the note of a removed container.
@@ -154,7 +150,7 @@ impl Notes {
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let note = name.to_str().and_then(|name| name.split(SEPARATOR).next());
-            if note.is_none_or(|name| !keep(name.trim_end_matches(PART))) {
+            if note.is_none_or(|name| !keep(name.trim_end_matches(DRAFT_SUFFIX))) {
                 let _ = fs::remove_file(entry.path());
             }
         }
@@ -204,7 +200,7 @@ mod tests {
             [one, two].into()
         );
         let kept = format!("{}-{}", two.0, two.1);
-        let unfinished = notes.dir.join(format!("{kept}{PART}"));
+        let unfinished = notes.dir.join(format!("{kept}{DRAFT_SUFFIX}"));
         fs::write(&unfinished, []).unwrap();
         notes.clear(|name| name == kept);
         // The container's start would fail without it.

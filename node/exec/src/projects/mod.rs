@@ -16,6 +16,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use starling_replace::{Durability, replace};
 use starling_runner::cgroup::{self, MissingController};
 use starling_runner::launch::Launch;
 use starling_runner::listening;
@@ -318,10 +319,9 @@ impl IsolatedTasks {
         let task = change(state.tasks.get(&key)).ok_or(IsolationError::Unprepared)?;
         // Tasks do not survive a power failure, so the file need not be synchronized.
         let write = || {
-            let part = self.dir.join("part");
             fs::create_dir_all(&self.dir)?;
-            fs::write(&part, serde_json::to_vec(&task)?)?;
-            fs::rename(part, path(&self.dir, key))
+            let bytes = serde_json::to_vec(&task)?;
+            replace(&path(&self.dir, key), &bytes, Durability::Cached)
         };
         write().map_err(IsolationError::Save)?;
         state.tasks.insert(key, task);

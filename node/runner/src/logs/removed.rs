@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use starling_replace::{Durability, replace};
 use starling_wire::{JobId, TaskId};
 
 use crate::paths;
@@ -126,9 +127,7 @@ impl Removed {
         let ranges = self.jobs.iter();
         let ranges = ranges.flat_map(|(job, ranges)| ranges.iter().map(|range| line(*job, *range)));
         let text: String = ranges.collect();
-        let part = self.path.with_extension("part");
-        let written = fs::write(&part, text).and_then(|()| fs::rename(&part, &self.path));
-        if written.is_ok() {
+        if replace(&self.path, text.as_bytes(), Durability::Cached).is_ok() {
             (self.file, self.lines) = (None, self.ranges);
         }
     }

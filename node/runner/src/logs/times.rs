@@ -7,6 +7,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use starling_replace::{Durability, replace};
+
 use super::{Piece, extent};
 use crate::paths;
 
@@ -61,9 +63,7 @@ impl TimeWriter {
         } else {
             let mut newest = index.bytes(index.count - capacity / 4 * 3, index.count)?;
             newest.extend(mark);
-            let part = path.with_extension("part");
-            let replaced = fs::write(&part, newest).and_then(|()| fs::rename(&part, &path));
-            replaced.inspect_err(|_| drop(fs::remove_file(&part)))?;
+            replace(&path, &newest, Durability::Cached)?;
         }
         self.last_ms = Some(at_ms);
         Ok(())

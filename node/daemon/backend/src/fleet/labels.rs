@@ -1,13 +1,14 @@
 //! The labels that admins set remotely. The node stores them, and they override those of its configuration.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_api::fleet::LabelChange;
 use starling_api::{ApiError, CHAOS_LABEL, NodeView, clipped, codes};
+use starling_replace::{Durability, replace};
 use starling_spec::labels;
 use starling_wire::codec;
 use starling_wire::record::MAX_STATIC;
@@ -85,11 +86,7 @@ impl Labels {
 }
 
 fn save(file: &Path, overrides: &Overrides) -> io::Result<()> {
-    let part = file.with_extension("part");
-    let mut written = std::fs::File::create(&part)?;
-    written.write_all(&serde_json::to_vec(overrides)?)?;
-    written.sync_all()?;
-    std::fs::rename(part, file)
+    replace(file, &serde_json::to_vec(overrides)?, Durability::Synced)
 }
 
 impl NodeService {

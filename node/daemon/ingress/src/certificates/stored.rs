@@ -39,7 +39,7 @@ impl CertificateDir {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o700))?;
         let dir = Self { path, key };
         for name in dir.names() {
-            if name.ends_with(".new") {
+            if name.ends_with(starling_replace::DRAFT_SUFFIX) {
                 // The remainder of an interrupted write.
                 let _ = fs::remove_file(dir.path.join(name));
             } else if is_private(&name)

@@ -6,6 +6,8 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 use starling_exec::logs::{LogError, LogReader, Piece, Start, Stream};
+use starling_replace::{Durability, replace};
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::queue::{Line, Origin, Queue};
@@ -241,13 +243,10 @@ impl<'a> Sources<'a> {
         if saved == self.saved {
             return;
         }
-        let (path, part) = (
-            &self.settings.offsets,
-            self.settings.offsets.with_extension("part"),
-        );
+        let path = self.settings.offsets.clone();
         let write = async {
-            tokio::fs::write(&part, serde_json::to_vec(&saved)?).await?;
-            tokio::fs::rename(&part, path).await
+            let bytes = serde_json::to_vec(&saved)?;
+            spawn_blocking(move || replace(&path, &bytes, Durability::Cached)).await?
         };
         match write.await {
             Ok(()) => self.saved = saved,
