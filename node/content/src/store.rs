@@ -5,10 +5,11 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_types::Digest;
 
 use crate::ContentError;
@@ -73,7 +74,7 @@ impl Drop for Hold {
 
 impl Shared {
     fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index.lock()
     }
 
     fn list_path(&self, name: Digest) -> PathBuf {
@@ -189,8 +190,7 @@ impl Store {
     }
 
     pub(crate) fn lock_assembled(&self) -> MutexGuard<'_, ()> {
-        let whole = self.shared.whole.lock();
-        whole.unwrap_or_else(PoisonError::into_inner)
+        self.shared.whole.lock()
     }
 
     /// Builds the index from the disk. Deletes corrupt lists, truncated chunks and unreferenced chunks.

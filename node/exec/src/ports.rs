@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::ops::RangeInclusive;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{fs, io};
 
+use parking_lot::Mutex;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 use starling_runner::launch::Launch;
 use starling_runner::paths;
@@ -48,7 +48,7 @@ impl DynamicPorts {
         for key in paths::keys(&ports.dir) {
             let bytes = fs::read(ports.path(key)).unwrap_or_default();
             let stored = serde_json::from_slice(&bytes).unwrap_or_default();
-            ports.lock().insert(key, stored);
+            ports.assigned.lock().insert(key, stored);
             if !running.contains(&key) {
                 ports.release(key);
             }
@@ -58,7 +58,7 @@ impl DynamicPorts {
 
     /// A task's dynamic ports. The port inside a process is 0.
     pub(crate) fn of(&self, key: Key) -> Vec<Port> {
-        self.lock().get(&key).cloned().unwrap_or_default()
+        self.assigned.lock().get(&key).cloned().unwrap_or_default()
     }
 
     /// Replaces each port 0 of a launch with a free port. A repeated launch gets the same ports.
@@ -73,7 +73,7 @@ impl DynamicPorts {
         if ports.iter().all(|port| port.host != 0) {
             return Ok(());
         }
-        let mut assigned = self.lock();
+        let mut assigned = self.assigned.lock();
         let all = assigned.values().flatten().chain(&*ports);
         let mut taken: BTreeSet<u16> = all.map(|port| port.host).collect();
         let mut earlier = assigned.get(&key).into_iter().flatten();
@@ -97,7 +97,7 @@ impl DynamicPorts {
 
     /// Frees the ports of a task that has exited.
     pub(crate) fn release(&self, key: Key) {
-        if self.lock().remove(&key).is_some() {
+        if self.assigned.lock().remove(&key).is_some() {
             // The next daemon removes a remaining file.
             let _ = fs::remove_file(self.path(key));
         }
@@ -105,10 +105,6 @@ impl DynamicPorts {
 
     fn path(&self, (task, epoch): Key) -> PathBuf {
         self.dir.join(format!("{task}-{epoch}"))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Vec<Port>>> {
-        self.assigned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,9 @@
 //! The main PID of each running task, for the sensors.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::runner::Key;
 
@@ -19,24 +21,24 @@ struct Pids {
 impl TaskPids {
     /// The main PIDs of all running tasks.
     pub fn all(&self) -> BTreeMap<Key, u32> {
-        self.lock().main.clone()
+        self.0.lock().main.clone()
     }
 
     /// The main PID of a task.
     pub fn of(&self, key: Key) -> Option<u32> {
-        self.lock().main.get(&key).copied()
+        self.0.lock().main.get(&key).copied()
     }
 
     /// Records a task's main PID. A PID of 0 means unknown and is ignored.
     pub fn begin(&self, key: Key, pid: u32) {
         if pid != 0 {
-            self.lock().main.insert(key, pid);
+            self.0.lock().main.insert(key, pid);
         }
     }
 
     /// Removes a task that has exited.
     pub fn end(&self, key: Key) {
-        let mut pids = self.lock();
+        let mut pids = self.0.lock();
         pids.main.remove(&key);
         pids.members.retain(|it| it.0 != key);
     }
@@ -44,20 +46,17 @@ impl TaskPids {
     /// Records whether a further container of a task runs, such as a sidecar.
     pub fn set_member(&self, key: Key, pid: u32, runs: bool) {
         match runs && pid != 0 {
-            true => self.lock().members.insert((key, pid)),
-            false => self.lock().members.remove(&(key, pid)),
+            true => self.0.lock().members.insert((key, pid)),
+            false => self.0.lock().members.remove(&(key, pid)),
         };
     }
 
     pub(crate) fn members(&self, key: Key) -> Vec<u32> {
-        self.lock()
+        self.0
+            .lock()
             .members
             .range((key, 0)..=(key, u32::MAX))
             .map(|it| it.1)
             .collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Pids> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

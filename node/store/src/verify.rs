@@ -3,9 +3,10 @@
 
 use std::cell::Cell;
 use std::path::Path;
-use std::sync::{Once, PoisonError, RwLock};
+use std::sync::Once;
 use std::{fs, panic};
 
+use parking_lot::RwLock;
 use redb::{ReadableDatabase, StorageBackend, TableError};
 
 use crate::open::{FORMAT_KEY, META, builder, read_all};
@@ -103,12 +104,12 @@ impl Copy {
 
 impl StorageBackend for Copy {
     fn len(&self) -> std::io::Result<u64> {
-        let bytes = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let bytes = self.0.read();
         u64::try_from(bytes.len()).map_err(std::io::Error::other)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> std::io::Result<()> {
-        let bytes = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let bytes = self.0.read();
         let span = Self::span(offset, out.len())?;
         let found = bytes.get(span).ok_or(std::io::ErrorKind::UnexpectedEof)?;
         out.copy_from_slice(found);
@@ -117,7 +118,7 @@ impl StorageBackend for Copy {
 
     fn set_len(&self, len: u64) -> std::io::Result<()> {
         let len = usize::try_from(len).map_err(std::io::Error::other)?;
-        let mut bytes = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut bytes = self.0.write();
         bytes.resize(len, 0);
         Ok(())
     }
@@ -127,7 +128,7 @@ impl StorageBackend for Copy {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
-        let mut bytes = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut bytes = self.0.write();
         let span = Self::span(offset, data.len())?;
         let target = bytes
             .get_mut(span)

@@ -91,7 +91,7 @@ pub struct Parts {
     pub signals: Signals,
     /// Publishes the engine's roster and date.
     pub trust: Published,
-    pub notes: Arc<std::sync::Mutex<Notes>>,
+    pub notes: Arc<parking_lot::Mutex<Notes>>,
     pub shipper: Option<Shipper>,
     /// Publishes the progress of joining.
     pub join: watch::Sender<JoinState>,
@@ -347,11 +347,7 @@ impl Driver {
             [(NodeView::BLOCKED_PORT, port.as_deref())],
             &mut self.fixed.labels,
         );
-        let notes = self
-            .parts
-            .notes
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let notes = self.parts.notes.lock();
         let labels = notes
             .labels
             .iter()
@@ -388,7 +384,7 @@ impl Driver {
             );
             tracing::warn!(node = %node.short(), "{text}");
             let notes = self.parts.notes.lock();
-            let mut notes = notes.unwrap_or_else(std::sync::PoisonError::into_inner);
+            let mut notes = notes;
             notes.note_clone(node, text);
         }
     }

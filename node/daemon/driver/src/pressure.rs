@@ -1,9 +1,10 @@
 //! The canary's latest pressure reading, for the sensors and the metrics.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use starling_placement::Pressure;
 use starling_probe::canary::PressureReading;
 
@@ -22,7 +23,7 @@ pub struct SharedPressure {
 impl SharedPressure {
     /// Stores a reading, with the total CPU time and number of bursts so far.
     pub fn set(&self, reading: &PressureReading, (cost, bursts): (Duration, u64)) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(*reading);
+        *self.last.lock() = Some(*reading);
         let micros = u64::try_from(cost.as_micros()).unwrap_or(u64::MAX);
         self.cost.store(micros, Ordering::Relaxed);
         self.bursts.store(bursts, Ordering::Relaxed);
@@ -30,11 +31,11 @@ impl SharedPressure {
 
     /// Discards the reading.
     pub fn clear(&self) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.last.lock() = None;
     }
 
     pub fn last(&self) -> Option<PressureReading> {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last.lock()
     }
 
     /// The maximum of the sensed pressure and the canary's reading. The kernel reports only actual waiting, not how

@@ -8,13 +8,14 @@ mod web;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Error, Identifier,
     LetsEncrypt, NewOrder, Order, OrderStatus, RetryPolicy,
 };
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::certificate::Certificate;
@@ -50,23 +51,20 @@ pub(crate) struct ChallengeGuard(Challenges, String);
 
 impl Drop for ChallengeGuard {
     fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
+        let Self(Challenges(answers), token) = self;
+        answers.lock().remove(token);
     }
 }
 
 impl Challenges {
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn open(&self, token: &str, answer: &str) -> ChallengeGuard {
-        self.lock().insert(token.to_owned(), answer.to_owned());
+        self.0.lock().insert(token.to_owned(), answer.to_owned());
         ChallengeGuard(self.clone(), token.to_owned())
     }
 
     /// The response to the challenge with this token.
     pub(crate) fn answer(&self, token: &str) -> Option<String> {
-        self.lock().get(token).cloned()
+        self.0.lock().get(token).cloned()
     }
 }
 

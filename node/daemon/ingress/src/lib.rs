@@ -19,8 +19,9 @@ mod start;
 mod traefik;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::MutexGuard;
 use tokio::sync::Semaphore;
 
 use acme::Challenges;
@@ -53,7 +54,7 @@ struct Shared {
     hosts: Hosts,
     lookup_permits: Semaphore,
     /// The certificates of a backup, until the manager has stored them.
-    restored: std::sync::Mutex<BTreeMap<String, Certificate>>,
+    restored: parking_lot::Mutex<BTreeMap<String, Certificate>>,
 }
 
 impl Default for Shared {
@@ -63,7 +64,7 @@ impl Default for Shared {
             certificates: Certificates::default(),
             challenges: Challenges::default(),
             hosts: Hosts::default(),
-            restored: std::sync::Mutex::default(),
+            restored: parking_lot::Mutex::default(),
             lookup_permits: Semaphore::new(MAX_CHALLENGE_LOOKUPS),
         }
     }
@@ -133,10 +134,7 @@ impl Ingress {
     }
 
     fn restored(&self) -> MutexGuard<'_, BTreeMap<String, Certificate>> {
-        self.0
-            .restored
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.restored.lock()
     }
 
     /// For each certificate with a DNS challenge: the version of its request, whether it is valid here, and its state.

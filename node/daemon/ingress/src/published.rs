@@ -1,9 +1,9 @@
 //! Gives the proxy the routes of the published names, and remembers their hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use starling_proxy::protocol::Routes;
 use starling_services::{Directory, RouteTable};
 use starling_wire::route::Route;
@@ -26,19 +26,19 @@ pub(crate) struct Hosts(Mutex<BTreeMap<String, Option<Instant>>>);
 
 impl Hosts {
     pub(crate) fn all(&self) -> BTreeSet<String> {
-        let hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let hosts = self.0.lock();
         hosts.keys().cloned().collect()
     }
 
     /// The hosts that still have a route.
     pub(crate) fn current(&self) -> Vec<String> {
-        let hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let hosts = self.0.lock();
         let current = hosts.iter().filter(|(_, lost_at)| lost_at.is_none());
         current.map(|(host, _)| host.clone()).collect()
     }
 
     fn record(&self, now: Instant, routes: &[Route]) {
-        let mut hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.0.lock();
         hosts.retain(|_, lost_at| *lost_at.get_or_insert(now) + HOST_TTL > now);
         for route in routes.iter().filter(|route| !route.is_wildcard()) {
             if hosts.len() < MAX_HOSTS || hosts.contains_key(&route.name.host) {

@@ -1,10 +1,11 @@
 //! The daemon's access to the engine. Commands and reads are queued for the driver, and events are published in a log.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_api::{ApiError, Event, TaskState, WhyView, codes};
 use starling_engine::sizing::SizingInput;
 use starling_engine::trust::Roster;
@@ -94,7 +95,7 @@ impl Handle {
     }
 
     pub fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notes.lock()
     }
 
     /// Sends a command to the engine and waits for the reply.
@@ -276,7 +277,7 @@ impl EventLog {
         dates: Dates,
         (state, why): (Option<TaskState>, Option<Box<WhyView>>),
     ) {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.lock();
         event.seq = recent.back().map_or(1, |last| last.seq + 1);
         if self.history.is_enabled() || self.tracer.is_some() {
             let at_ms = dates.of_millis(event.at_ms);
@@ -300,7 +301,7 @@ impl EventLog {
 
     /// The retained events, and a receiver that continues after them without a gap.
     pub fn follow(&self) -> (Vec<Arc<Event>>, broadcast::Receiver<Arc<Event>>) {
-        let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = self.recent.lock();
         (recent.iter().cloned().collect(), self.live.subscribe())
     }
 

@@ -7,10 +7,11 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_api::{CandidateView, Event, EventKind, HistoryLine, TaskState, VerdictView, WhyView};
 use tokio::sync::oneshot;
@@ -73,7 +74,7 @@ impl History {
         let Some(writer) = &self.writer else {
             return;
         };
-        let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lost = self.lost.lock();
         match writer.try_send(WriterRequest::Append(Box::new(record))) {
             Ok(()) if *lost > 0 => {
                 tracing::warn!(

@@ -17,9 +17,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use starling_engine::Engine;
 use starling_units::Backoff;
 use starling_wire::{Epoch, JobSpec, TaskId};
@@ -67,10 +68,6 @@ struct Shared {
     has_lines: Notify,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Shipper {
     pub fn new(settings: Settings) -> Self {
         Self(Arc::new(Shared {
@@ -83,7 +80,7 @@ impl Shipper {
 
     /// Adds a task. A short one may have ended before its files are first read.
     pub fn follow(&self, key: Key, spec: &JobSpec) {
-        lock(&self.0.started).push((key, Origin::of(key.0, spec)));
+        self.0.started.lock().push((key, Origin::of(key.0, spec)));
     }
 
     /// Adds the tasks that an earlier daemon has started.
@@ -97,12 +94,12 @@ impl Shipper {
     }
 
     pub fn totals(&self) -> Totals {
-        lock(&self.0.queue).totals
+        self.0.queue.lock().totals
     }
 
     /// A message for `status`, if lines are not arriving or have recently been lost.
     pub fn problem(&self) -> Option<String> {
-        lock(&self.0.queue).problem(Instant::now())
+        self.0.queue.lock().problem(Instant::now())
     }
 
     /// Ships lines until `stop`, and then for at most two more seconds.
@@ -138,7 +135,7 @@ impl Shipper {
             let (mut stop, mut is_last) = (pin!(stop), false);
             loop {
                 // A task that starts after this is not taken for one that has ended.
-                let new = std::mem::take(&mut *lock(started));
+                let new = std::mem::take(&mut *started.lock());
                 sources.add(new);
                 if !is_last
                     && !sources.is_empty()
@@ -182,7 +179,7 @@ impl Shipper {
             mut delay,
         ) = (&*self.0, Duration::ZERO);
         while stopped.get().is_none_or(|at| at.elapsed() < FLUSH_TIME) {
-            let batch = lock(queue).batch(Instant::now());
+            let batch = queue.lock().batch(Instant::now());
             if batch.is_empty() {
                 if stopped.get().is_some() {
                     return;
@@ -191,16 +188,16 @@ impl Shipper {
                 continue;
             }
             let Err(error) = settings.receiver.send(&settings.node, &batch).await else {
-                lock(queue).sent(batch.len());
+                queue.lock().sent(batch.len());
                 delay = Duration::ZERO;
                 continue;
             };
             let wanted = error.retry_after();
-            if lock(queue).failed(error.to_string()) {
+            if queue.lock().failed(error.to_string()) {
                 tracing::warn!(%error, "cannot ship logs");
             }
             match wanted {
-                None => lock(queue).refused(batch.len(), Instant::now()),
+                None => queue.lock().refused(batch.len(), Instant::now()),
                 Some(_) if stopped.get().is_some() => return,
                 Some(wanted) => {
                     delay = RETRY_DELAYS.after(delay);

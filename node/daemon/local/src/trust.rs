@@ -1,8 +1,9 @@
 //! The engine's roster and date, for the requests that cannot wait for the engine.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use starling_engine::Engine;
 use starling_engine::trust::{CLOCK_TOLERANCE, Roster};
 use starling_wire::Time;
@@ -43,7 +44,7 @@ impl Published {
     /// Publishes the roster, and the date at the engine's time `now`.
     pub fn update(&self, engine: &Engine, now: Time) {
         self.update_roster(engine);
-        let mut reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reading = self.reading.lock();
         if reading.is_none_or(|it| it.at.elapsed() >= REFRESH_INTERVAL) {
             let (date, log) = (engine.cluster_time(now), engine.trust_log());
             let is_behind = log.date().since(date) > CLOCK_TOLERANCE;
@@ -57,7 +58,7 @@ impl Published {
     }
 
     fn reading(&self) -> Option<Reading> {
-        *self.reading.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.reading.lock()
     }
 
     /// The admins' wall-clock time, by which credentials expire.

@@ -2,14 +2,13 @@
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use crate::lock;
 use crate::protocol::{Answer, Notice, Question};
 
 /// Maximum number of messages that wait for the daemon to read.
@@ -32,7 +31,7 @@ struct Pending<'a>(&'a Daemon, u64);
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        lock(&self.0.pending).remove(&self.1);
+        self.0.pending.lock().remove(&self.1);
     }
 }
 
@@ -47,7 +46,7 @@ impl Daemon {
     /// Fails the open questions.
     pub(crate) fn detach(&self) {
         self.outbox.send_replace(None);
-        lock(&self.pending).clear();
+        self.pending.lock().clear();
     }
 
     pub(crate) fn is_attached(&self) -> bool {
@@ -68,7 +67,7 @@ impl Daemon {
             let outbox = outbox.wait_for(Option::is_some).await.ok()?.clone()?;
             let pending = Pending(self, self.asked.fetch_add(1, Ordering::Relaxed));
             let (sender, reply) = oneshot::channel();
-            lock(&self.pending).insert(pending.1, sender);
+            self.pending.lock().insert(pending.1, sender);
             outbox.send(Notice::Ask(pending.1, question)).await.ok()?;
             reply.await.ok()
         };
@@ -77,7 +76,7 @@ impl Daemon {
     }
 
     pub(crate) fn answer(&self, number: u64, reply: Reply) {
-        if let Some(caller) = lock(&self.pending).remove(&number) {
+        if let Some(caller) = self.pending.lock().remove(&number) {
             let _ = caller.send(reply);
         }
     }

@@ -1,6 +1,6 @@
 //! Finds the requests in a connection without parsing it. A turn lasts from the client's last byte to the server's next.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 
 use crate::meters::{Counted, PendingRequest};
 
@@ -27,7 +27,7 @@ impl TurnCounter {
     }
 
     pub(crate) fn observe(&self, sender: Sender) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         match sender {
             Sender::Server => *open = (false, None),
             Sender::Client if open.0 => open.1.iter_mut().for_each(PendingRequest::restart),

@@ -38,8 +38,6 @@ mod tunnel;
 mod view;
 mod wait;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use balance::Prefer;
 use connection::{Backend, Reusable};
 pub use datagrams::Datagrams;
@@ -53,7 +51,3 @@ pub use relay::relay;
 pub use service::Subnet;
 pub use tunnel::{Impairment, Tunnel};
 pub use view::{LocatedEndpoint, Ports, View};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -14,9 +14,10 @@ mod tls;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_wire::NodeId;
 use tokio::net::UnixStream;
@@ -25,7 +26,6 @@ use tokio::time::timeout;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
-use crate::lock;
 use crate::protocol::{Answer, Open, Question};
 use crate::router::{Router, State};
 use crate::tunnel::{Impairment, Tunnel};
@@ -78,7 +78,7 @@ impl Links {
     }
 
     pub(crate) fn peer(&self, node: NodeId, state: &State) -> Arc<Peer> {
-        let mut peers = lock(&self.peers);
+        let mut peers = self.peers.lock();
         let peer = peers.entry(node).or_insert_with(|| {
             let peer = Arc::new(Peer::new(node, Arc::clone(&self.tls)));
             peer.update(state);
@@ -88,14 +88,15 @@ impl Links {
     }
 
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
-        lock(&self.peers)
+        self.peers
+            .lock()
             .get(&node)
             .is_some_and(|it| it.is_silent())
     }
 
     /// Closes the links that the new state does not permit.
     pub(crate) fn update(&self, state: &State) {
-        lock(&self.peers).retain(|node, peer| {
+        self.peers.lock().retain(|node, peer| {
             peer.update(state);
             Arc::strong_count(peer) > 1 || state.view.reports().contains_key(node)
         });

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use starling_exec::{PROJECT_USERS, listeners};
 use starling_peer::caller::{Caller, header};
 use starling_wire::Transport;
@@ -14,7 +14,6 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use crate::endpoint::{EndpointSet, Key};
-use crate::lock;
 use crate::protocol::{Answer, Listener, Open, Question, TaskAddress};
 use crate::router::Router;
 
@@ -33,7 +32,7 @@ impl Addresses {
             .iter()
             .flat_map(|it| it.endpoints.iter().chain(&it.unready));
         let ports = tasks.flat_map(|it| it.all_ports().map(|(by, port)| (it.key(), by, port)));
-        let mut known = lock(&self.0);
+        let mut known = self.0.lock();
         *known = ports
             .map(|id| (id, known.get(&id).copied().flatten()))
             .collect();
@@ -109,14 +108,14 @@ impl Router {
         };
         let attempt = timeout(CONNECT_TIMEOUT, attempt).await;
         let attempt = attempt.unwrap_or_else(|_| Err("the connection timed out".to_owned()));
-        if let Some(known) = lock(&self.addresses.0).get_mut(&id) {
+        if let Some(known) = self.addresses.0.lock().get_mut(&id) {
             *known = attempt.as_ref().ok().map(|(_, address)| *address);
         }
         attempt.map(|(channel, _)| channel)
     }
 
     async fn address(&self, id: PortId) -> Result<TaskAddress, String> {
-        if let Some(Some(known)) = lock(&self.addresses.0).get(&id) {
+        if let Some(Some(known)) = self.addresses.0.lock().get(&id) {
             return Ok(*known);
         }
         let question = Question::Address(id.0, id.1, id.2);

@@ -1,9 +1,10 @@
 //! Counts this node's connections and requests to each placement.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use starling_placement::sizing::{Latencies, RequestCounts};
 use starling_wire::{JobId, NodeId};
@@ -51,19 +52,15 @@ struct Meter {
 }
 
 impl Meters {
-    fn lock(&self) -> MutexGuard<'_, FxHashMap<Key, Meter>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The number of open connections to a placement.
     pub(crate) fn open_to(&self, key: Key) -> usize {
-        let state = self.lock();
+        let state = self.0.lock();
         state.get(&key).map_or(0, |meter| meter.open)
     }
 
     /// Whether a connection to a task of this job is open, other than for a health check.
     pub(crate) fn is_in_use(&self, job: JobId) -> bool {
-        let state = self.lock();
+        let state = self.0.lock();
         let mut all = state.iter();
         all.any(|((task, _), meter)| task.job == job && meter.counts.open > 0)
     }
@@ -85,7 +82,7 @@ impl Meters {
         turn_target: Option<Duration>,
         purpose: Purpose,
     ) -> Counted {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let meter = state.entry(key).or_insert_with(|| Meter {
             host,
             is_metered,
@@ -110,7 +107,7 @@ impl Meters {
     /// Applies a changed target to the open connections.
     pub(crate) fn update_targets(&self, view: &View) {
         let tasks = view.ready();
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         for LocatedEndpoint { endpoint, .. } in tasks.iter().map(|it| &**it) {
             if let Some(meter) = state.get_mut(&endpoint.key()) {
                 (meter.is_metered, meter.turn_target) =
@@ -122,7 +119,7 @@ impl Meters {
     /// The open connections, and the counts since the last call.
     pub(crate) fn take(&self, now: Instant) -> Vec<PlacementUsage> {
         let mut all = Vec::new();
-        self.lock().retain(|key, meter| {
+        self.0.lock().retain(|key, meter| {
             let mut counts = std::mem::take(&mut meter.counts);
             meter.counts.open = counts.open;
             counts.overdue = meter
@@ -157,7 +154,7 @@ pub(crate) struct Counted {
 impl Counted {
     /// Counts a request through a service proxy. Returns its timer if the job's target covers it.
     pub(crate) fn begin_turn(&self) -> Option<PendingRequest> {
-        let mut state = self.meters.lock();
+        let mut state = self.meters.0.lock();
         let meter = state.get_mut(&self.key)?;
         meter.counts.untimed += u64::from(meter.turn_target.is_none());
         meter
@@ -171,7 +168,7 @@ impl Counted {
         since: Instant,
         target: Option<Duration>,
     ) -> Option<PendingRequest> {
-        let mut state = self.meters.lock();
+        let mut state = self.meters.0.lock();
         let meter = state.get_mut(&self.key)?;
         meter.counts.connections += u64::from(self.purpose == Purpose::Proxy);
         meter.counts.untimed += u64::from(self.purpose == Purpose::UntimedRequest);
@@ -198,7 +195,7 @@ impl Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        let mut state = self.meters.lock();
+        let mut state = self.meters.0.lock();
         if let Some(meter) = state.get_mut(&self.key) {
             meter.open -= 1;
             meter.counts.open -= u32::from(self.purpose != Purpose::HealthCheck);
@@ -221,7 +218,7 @@ pub(crate) struct PendingRequest {
 impl PendingRequest {
     /// Starts the timer again, because the client has sent more of its request.
     pub(crate) fn restart(&mut self) {
-        let (mut state, now) = (self.meters.lock(), Instant::now());
+        let (mut state, now) = (self.meters.0.lock(), Instant::now());
         if let Some((meter, deadline)) = state.get_mut(&self.key).zip(self.deadline.as_mut()) {
             meter.deadlines.remove(deadline);
             deadline.0 += now - self.since;
@@ -243,7 +240,7 @@ impl PendingRequest {
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
-        let (mut state, now) = (self.meters.lock(), Instant::now());
+        let (mut state, now) = (self.meters.0.lock(), Instant::now());
         let Some(meter) = state.get_mut(&self.key) else {
             return;
         };

@@ -3,12 +3,11 @@
 use std::cell::Cell;
 use std::future::pending;
 use std::num::NonZero;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
-
-use crate::lock;
 
 const MAX_THREADS: usize = 8;
 /// Number of connections that a thread takes before the next one is used. One busy thread needs less CPU than several.
@@ -42,7 +41,7 @@ impl Threads {
     }
 
     fn choose(&self) -> Option<(usize, Handle, Share)> {
-        let mut started = lock(&self.started);
+        let mut started = self.started.lock();
         let load = |it: &(Handle, Share)| Arc::strong_count(&it.1).max(FILL);
         if started.len() < self.maximum && started.iter().all(|it| load(it) > FILL) {
             let thread = start(started.len());

@@ -1,9 +1,10 @@
 //! Holds a client until a task is ready, and wakes sleeping services meanwhile.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use starling_wire::JobId;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -43,7 +44,7 @@ pub(crate) struct Wakers(Mutex<BTreeMap<JobId, Weak<AbortOnDropHandle<()>>>>);
 
 impl Wakers {
     fn wake(&self, router: &Router, job: JobId) -> Waker {
-        let mut wakers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wakers = self.0.lock();
         if let Some(waker) = wakers.get(&job).and_then(Weak::upgrade) {
             return waker;
         }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_local::identity::write_secret;
 use starling_peer::secrets::{Entry, SecretId};
@@ -16,7 +16,7 @@ use starling_types::ids::NodeId;
 use tokio::sync::watch;
 
 use crate::seal::{Value, label};
-use crate::{Sealed, SealingKey, SecretError, lock};
+use crate::{Sealed, SealingKey, SecretError};
 
 /// Maximum number of entries. At the limit, the oldest removed entry is forgotten.
 pub(crate) const MAX_ENTRIES: usize = 8_192;
@@ -88,17 +88,17 @@ impl Catalog {
     }
 
     pub(crate) fn entries(&self, is_wanted: impl Fn(&SecretId) -> bool) -> Vec<Entry> {
-        let entries = lock(&self.entries);
+        let entries = self.entries.lock();
         let wanted = entries.values().filter(|entry| is_wanted(&entry.id));
         wanted.cloned().collect()
     }
 
     pub(crate) fn entry(&self, id: &SecretId) -> Option<Entry> {
-        lock(&self.entries).get(id).cloned()
+        self.entries.lock().get(id).cloned()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.entries).is_empty()
+        self.entries.lock().is_empty()
     }
 
     /// A number that grows with each change.
@@ -112,7 +112,7 @@ impl Catalog {
 
     /// Decrypts a value. A damaged one is forgotten, so that another holder replaces it.
     pub(crate) fn value(&self, id: &SecretId) -> Result<Value, SecretError> {
-        let _writer = lock(&self.writer);
+        let _writer = self.writer.lock();
         match self.entry(id) {
             None => return Err(SecretError::Missing(id.clone())),
             Some(entry) if entry.is_removed => return Err(SecretError::Removed(id.clone())),
@@ -123,7 +123,7 @@ impl Catalog {
             .and_then(|it| self.key.open(&label(id), &it));
         if matches!(value, Err(SecretError::Unsealable)) {
             tracing::warn!(secret = %id, "a stored secret is damaged");
-            lock(&self.entries).remove(id);
+            self.entries.lock().remove(id);
         }
         value
     }
@@ -135,7 +135,7 @@ impl Catalog {
 
     /// Merges an entry durably. One that is new and not removed needs its value, sealed to this node.
     pub(crate) fn merge(&self, other: &Entry, value: Option<Sealed>) -> Result<(), SecretError> {
-        let (_writer, id) = (lock(&self.writer), &other.id);
+        let (_writer, id) = (self.writer.lock(), &other.id);
         let known = self.entry(id);
         let mut entry = known.clone().unwrap_or_else(|| other.clone());
         entry.merge(other);
@@ -151,7 +151,7 @@ impl Catalog {
         }
         let record = Record { entry, value };
         write_secret(&self.dir.join(file_name(id)), &codec::encode(&record))?;
-        lock(&self.entries).insert(id.clone(), record.entry);
+        self.entries.lock().insert(id.clone(), record.entry);
         self.changes.send_modify(|it| *it += 1);
         Ok(())
     }
@@ -172,7 +172,7 @@ impl Catalog {
         id: &SecretId,
         is_redundant: impl FnOnce(&Entry) -> bool,
     ) -> Result<(), SecretError> {
-        let _writer = lock(&self.writer);
+        let _writer = self.writer.lock();
         match self.entry(id).as_ref().is_some_and(is_redundant) {
             true => self.delete(id),
             false => Ok(()),
@@ -182,13 +182,13 @@ impl Catalog {
     fn delete(&self, id: &SecretId) -> Result<(), SecretError> {
         let path = self.dir.join(file_name(id));
         fs::remove_file(&path).map_err(SecretError::io(path))?;
-        lock(&self.entries).remove(id);
+        self.entries.lock().remove(id);
         self.changes.send_modify(|it| *it += 1);
         Ok(())
     }
 
     fn make_space(&self) -> Result<(), SecretError> {
-        let entries = lock(&self.entries);
+        let entries = self.entries.lock();
         if entries.len() < MAX_ENTRIES {
             return Ok(());
         }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use starling_local::identity::write_secret;
 use starling_peer::secrets::SecretId;
 use starling_types::codec;
@@ -13,7 +13,7 @@ use starling_types::ids::JobId;
 
 use crate::catalog::{MAX_FILE, file_name, open_dir};
 use crate::seal::{Value, label};
-use crate::{Sealed, SealingKey, SecretError, lock};
+use crate::{Sealed, SealingKey, SecretError};
 
 /// Time for which the copies of a job remain without a task here, because the next attempt may come here too.
 const RETENTION: Duration = Duration::from_secs(600);
@@ -64,7 +64,7 @@ impl Copies {
             at: Instant::now(),
             is_stopped: false,
         };
-        lock(&self.jobs).insert(job, usage);
+        self.jobs.lock().insert(job, usage);
     }
 
     /// Decrypts a copy for a task that starts. Blocks.
@@ -102,19 +102,19 @@ impl Copies {
     }
 
     pub(crate) fn jobs(&self) -> Vec<JobId> {
-        lock(&self.jobs).keys().copied().collect()
+        self.jobs.lock().keys().copied().collect()
     }
 
     /// Notes that a task of a job was stopped on request, so that no further attempt is expected.
     pub(crate) fn note_stop(&self, job: JobId) {
-        if let Some(usage) = lock(&self.jobs).get_mut(&job) {
+        if let Some(usage) = self.jobs.lock().get_mut(&job) {
             usage.is_stopped = true;
         }
     }
 
     /// Deletes the copies of a job if they are no longer needed. `need` was read at `now`. Blocks.
     pub(crate) fn expire(&self, job: JobId, need: Need, now: Instant) {
-        let mut jobs = lock(&self.jobs);
+        let mut jobs = self.jobs.lock();
         let Some(usage) = jobs.get_mut(&job).filter(|usage| usage.at <= now) else {
             return;
         };

@@ -1,9 +1,10 @@
 //! Obtains the secrets of the tasks that start on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use starling_api::{ApiError, codes};
 use starling_engine::{ClaimProof, Engine};
 use starling_exec::Launch;
@@ -18,7 +19,7 @@ use crate::copies::Need;
 use crate::holders::rank;
 use crate::seal::Value;
 use crate::standby::keeps;
-use crate::{Key, Sealed, Secrets, lock};
+use crate::{Key, Sealed, Secrets};
 
 /// Number of admins that are asked for a value. Those after the holders may store it until a repair has finished.
 const MAX_ASKED: usize = 8;
@@ -48,15 +49,15 @@ struct Wait {
 
 impl Waits {
     fn join(&self, job: JobId) -> Arc<Wait> {
-        let mut jobs = lock(&self.0);
+        let mut jobs = self.0.lock();
         jobs.retain(|_, wait| Arc::strong_count(wait) > 1);
         Arc::clone(jobs.entry(job).or_default())
     }
 
     pub(crate) fn reason(&self, task: TaskId) -> Option<String> {
-        let jobs = lock(&self.0);
+        let jobs = self.0.lock();
         let wait = jobs.get(&task.job).filter(|it| Arc::strong_count(it) > 1)?;
-        lock(&wait.reason).clone()
+        wait.reason.lock().clone()
     }
 }
 
@@ -88,7 +89,7 @@ impl Secrets {
             let id = id_of(spec, secret);
             let id = id.ok_or("a secret of the job has no version; submit the job again")?;
             let value = self.await_value(task, &id, &wait).await;
-            *lock(&wait.reason) = None;
+            *wait.reason.lock() = None;
             values.push((secret, value.map_err(|error| error.to_string())?));
         }
         Ok(values)
@@ -136,7 +137,7 @@ impl Secrets {
             if delay < RETRY_DELAY.max && delay * 2 >= RETRY_DELAY.max {
                 tracing::warn!(%task, "a task waits for {reason}");
             }
-            *lock(&wait.reason) = Some(reason);
+            *wait.reason.lock() = Some(reason);
             sleep(delay).await;
             delay = RETRY_DELAY.after(delay);
         };

@@ -41,9 +41,10 @@ mod tmpfs;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::StreamExt;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use starling_api::{ApiError, NodeRef};
 use starling_engine::Engine;
@@ -244,10 +245,6 @@ impl Secrets {
         let result = tokio::task::spawn_blocking(move || work(&shared)).await;
         Ok(result.map_err(|error| ApiError::internal(error.to_string()))??)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub fn random<const N: usize>() -> Result<[u8; N], SecretError> {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::holders::holders;
 use crate::host::id_of;
 use crate::seal::Value;
-use crate::{SecretError, Secrets, Shared, call, lock};
+use crate::{SecretError, Secrets, Shared, call};
 
 /// Interval between checks for jobs whose secrets are missing.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -54,7 +54,7 @@ fn wanted(engine: &Engine) -> BTreeSet<JobSecret> {
 impl Shared {
     /// Decrypts a standby's copy for another node, after recording that durably. Blocks.
     pub(crate) fn relay(&self, (job, id): &JobSecret, to: NodeId) -> Result<Value, SecretError> {
-        if lock(&self.withdrawn).contains(id) {
+        if self.withdrawn.lock().contains(id) {
             return Err(SecretError::Removed(id.clone()));
         }
         let value = self.copies.read(*job, id);
@@ -99,7 +99,7 @@ impl Secrets {
                 continue;
             }
             attempts.retain(|it, _| wanted.contains(it));
-            let (now, withdrawn) = (Instant::now(), lock(&self.0.withdrawn).clone());
+            let (now, withdrawn) = (Instant::now(), self.0.withdrawn.lock().clone());
             let due = wanted.into_iter().filter(|it| {
                 let is_due = |next: &Option<Instant>| next.is_some_and(|at| at <= now);
                 !withdrawn.contains(&it.1) && attempts.get(it).is_none_or(is_due)
@@ -132,7 +132,7 @@ impl Secrets {
     /// Stops releasing the versions that a holder reports as removed, and deletes them unless a task here uses them.
     async fn withdraw_removed(&self, wanted: &BTreeSet<JobSecret>) -> Result<(), ApiError> {
         let ids = BTreeSet::from_iter(wanted.iter().map(|(_, id)| id));
-        lock(&self.0.withdrawn).retain(|id| ids.contains(id));
+        self.0.withdrawn.lock().retain(|id| ids.contains(id));
         if ids.is_empty() {
             return Ok(());
         }
@@ -149,12 +149,15 @@ impl Secrets {
                     call::Removed(page.to_vec()),
                 );
                 let (answers, _) = self.ask_each(nodes, &call).await;
-                lock(&self.0.withdrawn).extend(answers.into_iter().flat_map(|(_, it)| it));
+                self.0
+                    .withdrawn
+                    .lock()
+                    .extend(answers.into_iter().flat_map(|(_, it)| it));
             }
         }
         let hosted = |engine: &Engine| BTreeSet::from_iter(engine.hosted().map(|it| it.job));
         let (hosted, mut unused) = (self.0.node.handle.read(hosted).await?, wanted.clone());
-        unused.retain(|(job, id)| !hosted.contains(job) && lock(&self.0.withdrawn).contains(id));
+        unused.retain(|(job, id)| !hosted.contains(job) && self.0.withdrawn.lock().contains(id));
         self.blocking(move |shared| {
             for (job, id) in &unused {
                 shared.copies.remove(*job, id);
@@ -168,7 +171,7 @@ impl Secrets {
     pub(crate) async fn own_standby_copies(&self) -> Result<BTreeSet<JobSecret>, ApiError> {
         let mut stored = self.0.node.handle.read(wanted).await?;
         self.blocking(move |shared| {
-            stored.retain(|(_, id)| !lock(&shared.withdrawn).contains(id));
+            stored.retain(|(_, id)| !shared.withdrawn.lock().contains(id));
             stored.retain(|(job, id)| shared.copies.read(*job, id).is_some());
             Ok(stored)
         })

@@ -11,16 +11,16 @@ use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use data_encoding::HEXLOWER;
+use parking_lot::Mutex;
 use rustix::process::geteuid;
 use starling_exec::{Launch, PASSABLE, secret_variable, share_with_group, user_ids};
 use starling_spec::secrets::CONTAINER_SECRETS_DIR;
 use starling_spec::{SecretRef, Volume};
 
 use crate::seal::Value;
-use crate::{Key, SecretError, lock, random};
+use crate::{Key, SecretError, random};
 
 /// The daemon's variable that names the only directory to use.
 const DIRECTORY_VARIABLE: &str = "STARLING_SECRETS_DIR";
@@ -110,12 +110,12 @@ impl Tmpfs {
     }
 
     pub(crate) fn remove(&self, key: Key) {
-        let dir = lock(&self.dirs).remove(&key);
+        let dir = self.dirs.lock().remove(&key);
         dir.as_deref().map(delete);
     }
 
     pub(crate) fn clear(&self) {
-        let dirs = std::mem::take(&mut *lock(&self.dirs));
+        let dirs = std::mem::take(&mut *self.dirs.lock());
         dirs.values().for_each(|dir| delete(dir));
     }
 
@@ -145,7 +145,7 @@ impl Tmpfs {
     fn create(&self, key: Key) -> Result<PathBuf, SecretError> {
         self.remove(key);
         let dir = self.create_named(&format!("{}-{}", key.0, key.1))?;
-        lock(&self.dirs).insert(key, dir.clone());
+        self.dirs.lock().insert(key, dir.clone());
         Ok(dir)
     }
 

@@ -6,16 +6,15 @@ use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use rustix::net::sockopt::socket_acceptconn;
 use rustix::net::{Shutdown, shutdown};
 use starling_proxy::protocol::{Label, Role};
 use starling_wire::Transport;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
-
-use crate::lock;
 
 /// Clones share their state.
 #[derive(Clone, Default)]
@@ -52,12 +51,12 @@ pub struct Descriptor {
 impl Descriptor {
     /// Has the proxy serve this listener.
     pub fn serve(&self, role: Role) {
-        *lock(&self.role) = Some(role);
+        *self.role.lock() = Some(role);
         self.signals.changed.send_replace(());
     }
 
     pub(crate) fn role(&self) -> Option<Role> {
-        lock(&self.role).clone()
+        self.role.lock().clone()
     }
 
     pub(crate) fn tcp(&self) -> io::Result<TcpListener> {
@@ -105,7 +104,7 @@ impl Descriptors {
     }
 
     pub(crate) fn all(&self) -> BTreeMap<Label, Registered> {
-        let open = lock(&self.0.open);
+        let open = self.0.open.lock();
         open.iter()
             .filter_map(|(label, it)| Some((*label, it.upgrade()?)))
             .collect()
@@ -113,7 +112,7 @@ impl Descriptors {
 
     /// The open descriptor with this label, inherited or not.
     pub(crate) fn get(&self, label: Label) -> Option<Registered> {
-        lock(&self.0.open).get(&label)?.upgrade()
+        self.0.open.lock().get(&label)?.upgrade()
     }
 
     pub(crate) fn register(&self, label: Label, file: OwnedFd) -> Registered {
@@ -124,7 +123,7 @@ impl Descriptors {
             role: Mutex::default(),
             signals: Arc::clone(signals),
         });
-        let mut open = lock(&self.0.open);
+        let mut open = self.0.open.lock();
         open.retain(|_, open| open.strong_count() > 0);
         open.insert(label, Arc::downgrade(&descriptor));
         signals.changed.send_replace(());
@@ -136,26 +135,32 @@ impl Descriptors {
         let descriptor = self
             .get(label)
             .unwrap_or_else(|| self.register(label, file));
-        lock(&self.0.inherited).push((label, Arc::clone(&descriptor)));
+        self.0
+            .inherited
+            .lock()
+            .push((label, Arc::clone(&descriptor)));
         descriptor
     }
 
     /// Closes the inherited descriptors that have no user.
     pub(crate) fn release_inherited(&self) {
-        lock(&self.0.inherited).clear();
+        self.0.inherited.lock().clear();
     }
 
     /// Frees the ports of the inherited ingress listeners other than these, for HTTP and HTTPS.
     pub fn release_ingress(&self, wanted: Option<[SocketAddr; 2]>) {
-        lock(&self.0.inherited).retain(|(label, descriptor)| match *label {
-            Label::Ingress(is_secure, at)
-                if wanted.is_none_or(|it| it[usize::from(is_secure)] != at) =>
-            {
-                descriptor.stop_listening();
-                false
-            }
-            _ => true,
-        });
+        self.0
+            .inherited
+            .lock()
+            .retain(|(label, descriptor)| match *label {
+                Label::Ingress(is_secure, at)
+                    if wanted.is_none_or(|it| it[usize::from(is_secure)] != at) =>
+                {
+                    descriptor.stop_listening();
+                    false
+                }
+                _ => true,
+            });
     }
 
     /// The listener with this label; `bind` creates it unless it is already open.

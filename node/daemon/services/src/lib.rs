@@ -47,7 +47,7 @@ mod wake;
 mod workers;
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 pub use descriptors::{Descriptors, Registered};
 pub use directory::{Directory, Faults};
@@ -65,10 +65,6 @@ use starling_proxy::endpoint;
 pub use starling_proxy::{Impairment, LocatedEndpoint};
 pub use supervisor::Supervisor;
 pub use traffic::{RecentRequests, Totals};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The configuration of service discovery.
 pub struct Settings<'a> {

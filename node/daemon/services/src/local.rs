@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::{Mutex, MutexGuard};
 use starling_engine::{Engine, JobState, TaskState};
 use starling_exec::{IsolatedTasks, TaskNetwork, shared_networks};
 use starling_peer::caller::Caller;
@@ -270,9 +271,7 @@ impl LocalEndpoints {
     }
 
     fn own_addresses(&self) -> MutexGuard<'_, BTreeMap<Key, Vec<IpAddr>>> {
-        self.own_addresses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.own_addresses.lock()
     }
 
     /// The container of this node that has an address in a network.
@@ -355,9 +354,7 @@ impl LocalEndpoints {
     }
 
     fn addresses(&self) -> MutexGuard<'_, BTreeMap<(Key, PortId), SocketAddr>> {
-        self.addresses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.addresses.lock()
     }
 
     /// Finds the address for the proxy, which asks at its first connection and after a failure.

@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_engine::Engine;
 use starling_exec::IsolatedTasks;
 use starling_proxy::protocol::Label;
@@ -151,7 +152,7 @@ impl ForProcesses {
     }
 
     fn blocked(&self) -> MutexGuard<'_, BTreeSet<Named>> {
-        self.blocked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.blocked.lock()
     }
 
     fn conflict_file(&self, named: &Named) -> PathBuf {
@@ -162,7 +163,7 @@ impl ForProcesses {
     fn start(&self, named: &Named) -> Result<SocketAddrV4, ListenError> {
         let directory = self.proxies.directory();
         directory.follow();
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         if let Some((address, _)) = open.get(named) {
             return Ok(*address);
         }
@@ -215,7 +216,7 @@ impl ForProcesses {
                     }
                 }
                 *self.blocked() = failing;
-                let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut open = self.open.lock();
                 // Stop a proxy only after two idle checks, because a job that just started may be missing from this
                 // read.
                 open.retain(|service, _| named.contains_key(service) || !idle.contains(service));

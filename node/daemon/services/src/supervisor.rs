@@ -8,10 +8,11 @@ mod session;
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use starling_api::HealthLevel;
 use starling_net::Net;
 use starling_proxy::protocol::{Cluster, Credential, Order, Program, REJOIN_TIME, Routes};
@@ -23,7 +24,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::descriptors::Descriptors;
 use crate::directory::Directory;
-use crate::lock;
 use crate::traffic::{Ledger, report_traffic};
 use launch::Attached;
 pub use launch::{CHECK, SUBCOMMAND, can_adopt};
@@ -106,7 +106,7 @@ impl Supervisor {
             .canonicalize()
             .unwrap_or_else(|_| data_dir.to_owned());
         let found = launch::find(&dir, supervisor.descriptors()).await;
-        *lock(&supervisor.0.found) = (dir, found);
+        *supervisor.0.found.lock() = (dir, found);
         supervisor
     }
 
@@ -161,16 +161,16 @@ impl Supervisor {
     }
 
     pub(crate) fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        lock(&self.0.traffic)
+        self.0.traffic.lock()
     }
 
     /// The number of times that a proxy has failed since the daemon started.
     pub fn failures(&self) -> u64 {
-        lock(&self.0.failures).count
+        self.0.failures.lock().count
     }
 
     pub fn problem(&self) -> Option<(HealthLevel, String)> {
-        let failures = lock(&self.0.failures);
+        let failures = self.0.failures.lock();
         if let Some(cause) = &failures.start {
             let text =
                 format!("the proxy for the ingress and service names cannot be started: {cause}");
@@ -301,7 +301,7 @@ impl Proxies {
     async fn keep(&mut self) {
         let supervisor = self.directory.proxy().clone();
         let shared = &*supervisor.0;
-        let (dir, mut found) = std::mem::take(&mut *lock(&shared.found));
+        let (dir, mut found) = std::mem::take(&mut *shared.found.lock());
         // Other nodes may have links to it.
         shared.is_needed.send_modify(|it| *it |= !found.is_empty());
         found.sort_by_key(|it| it.hello.program == Program::own());
@@ -331,7 +331,7 @@ impl Proxies {
                     if let Some(error) = &error {
                         tracing::error!(error, "cannot start the proxy");
                     }
-                    lock(&shared.failures).start = error;
+                    shared.failures.lock().start = error;
                     delay = if next_start.elapsed() > RESTART_DELAY.max { RESTART_DELAY.first } else { RESTART_DELAY.after(delay) };
                     next_start = Instant::now() + delay;
                 }
@@ -353,7 +353,7 @@ impl Proxies {
             .is_some_and(|(drain, _)| !drain.is_cancelled())
         {
             tracing::error!(cause, "the proxy has failed; restarting it");
-            let mut failures = lock(&supervisor.0.failures);
+            let mut failures = supervisor.0.failures.lock();
             (failures.count, failures.last) = (failures.count + 1, Some((Instant::now(), cause)));
         }
     }

@@ -1,8 +1,9 @@
 //! Resolves the item of a task. A node reads a job's list once, and fetches only the files of its own tasks.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_api::ApiError;
 use starling_content::items::{Item, ItemList};
 use starling_content::script::Script;
@@ -28,7 +29,7 @@ pub(crate) struct ItemCache(Mutex<Vec<Entry>>);
 impl ItemCache {
     /// Drops idle and surplus lists, and returns the others.
     pub(crate) fn trim(&self) -> MutexGuard<'_, Vec<Entry>> {
-        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.0.lock();
         lists.retain(|(.., used)| used.elapsed() < IDLE_TIMEOUT);
         lists.truncate(MAX_LISTS);
         lists

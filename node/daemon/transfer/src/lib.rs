@@ -36,9 +36,10 @@ mod window;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use starling_api::{Event, EventKind, NodeRef};
 use starling_content::{ResultStore, Store};
 use starling_exec::Containers;
@@ -196,7 +197,7 @@ impl Contents {
     /// The lock that serializes downloads of one content.
     pub fn turn(&self, name: Digest) -> Arc<tokio::sync::Mutex<()>> {
         let turns = &self.shared.in_progress;
-        let mut turns = turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = turns.lock();
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         Arc::clone(turns.entry(name).or_default())
     }

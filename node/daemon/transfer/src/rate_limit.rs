@@ -1,8 +1,8 @@
 //! The upload rate limit that a user has configured.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A node's upload rate limit.
@@ -34,7 +34,7 @@ impl RateLimit {
         let rate = self.rate?.max(1);
         let nanos = bytes as u128 * 1_000_000_000 / u128::from(rate);
         let takes = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next.lock();
         let at = next.map_or(now, |next| next.max(now));
         *next = Some(at + takes);
         Some(at)

@@ -10,8 +10,9 @@ use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_content::Owner;
 use starling_content::items::Item;
 use starling_content::task_dir::{Layout, MOUNTS, TASK_DIR};
@@ -278,7 +279,7 @@ fn patterns_of(path: &Path) -> Vec<String> {
 
 impl Shared {
     fn states(&self) -> MutexGuard<'_, BTreeMap<Key, StageState>> {
-        self.states.lock().unwrap_or_else(PoisonError::into_inner)
+        self.states.lock()
     }
 
     fn path(&self, (task, epoch): Key) -> PathBuf {

@@ -7,12 +7,13 @@ mod copy;
 mod handshake;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use starling_gossip::trust::{Log, Mode, Roster};
 use starling_local::handle::Handle;
@@ -92,10 +93,6 @@ struct Shared {
     daemon: SetOnce<Daemon>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Membership {
     /// The membership at the start of the daemon. The node joins with the token if its log is empty.
     pub fn new(start: Start, token: Option<&Token>) -> Self {
@@ -133,8 +130,8 @@ impl Membership {
     /// The cluster's secret, unless the cluster is locked or this node joined without it.
     pub fn secret(&self) -> Option<ClusterSecret> {
         let is_locked = self.roster().mode() == Mode::Locked;
-        lock(&self.0.secret).take_if(|_| is_locked);
-        lock(&self.0.secret).clone()
+        self.0.secret.lock().take_if(|_| is_locked);
+        self.0.secret.lock().clone()
     }
 
     /// The seed of the key of one of this node's tokens. It can be derived only from the node's own key.
@@ -174,7 +171,7 @@ impl Membership {
     fn roster(&self) -> Arc<Roster> {
         match self.0.daemon.get() {
             Some(daemon) => daemon.handle.roster().borrow().clone(),
-            None => lock(&self.0.log).roster().clone(),
+            None => self.0.log.lock().roster().clone(),
         }
     }
 

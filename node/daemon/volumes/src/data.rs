@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
+use parking_lot::{Mutex, MutexGuard};
 use starling_engine::{VolumeCheck, VolumeContent};
 use starling_exec::Executors;
 use starling_wire::NodeId;
@@ -92,9 +93,7 @@ impl VolumeData {
     }
 
     fn transfers(&self) -> MutexGuard<'_, BTreeMap<(String, NodeId), Progress>> {
-        self.transfers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.transfers.lock()
     }
 
     /// Registers an outgoing copy.

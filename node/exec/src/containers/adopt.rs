@@ -12,7 +12,7 @@ use super::client::{RuntimeClient, describe_error, is_missing};
 use super::labels::{self, Labels};
 use super::notes::Note;
 use super::worker::Worker;
-use super::{Shared, exits, lock, remove};
+use super::{Shared, exits, remove};
 
 /// A container with this node's label.
 #[derive(Debug)]
@@ -111,7 +111,7 @@ pub(super) async fn adopt(
             continue;
         };
         // The worker of a sandbox adopts the rest of its group.
-        if labels.is_member || lock(&shared.tracked).contains_key(&labels.key) {
+        if labels.is_member || shared.tracked.lock().contains_key(&labels.key) {
             continue;
         }
         let note = shared.notes.read(labels.key);

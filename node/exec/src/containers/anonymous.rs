@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self};
 use std::io::{self};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_replace::{Durability, replace};
 use starling_runner::ExecError;
@@ -21,7 +21,7 @@ use starling_wire::{Container, JobId, StaticHash, TaskId, Volume, codec};
 use tokio::time::timeout;
 
 use super::client::StartError;
-use super::{Containers, Shared, lock};
+use super::{Containers, Shared};
 use crate::RuntimeError;
 
 /// The directory with one file per slot, in the executors' directory.
@@ -104,7 +104,7 @@ impl Slots {
         running: impl FnOnce() -> BTreeSet<TaskId>,
         fresh: String,
     ) -> io::Result<Vec<Volume>> {
-        let mut slots = lock(&self.slots);
+        let mut slots = self.slots.lock();
         // Read under the lock, so that two tasks that start together see each other's choice.
         let running = running();
         let free = slots.iter().filter(|(_, slot)| {
@@ -154,7 +154,7 @@ fn hash(text: &str) -> String {
 
 /// The tasks with a container that may be running, apart from one placement.
 fn running(shared: &Shared, except: Option<Key>) -> BTreeSet<TaskId> {
-    let tracked = lock(&shared.tracked);
+    let tracked = shared.tracked.lock();
     let others = tracked.iter().filter(|(key, _)| Some(**key) != except);
     let running = others.filter(|(_, entry)| entry.ended.is_none());
     running.map(|((task, _), _)| *task).collect()
@@ -167,7 +167,7 @@ pub(super) async fn await_slot(shared: &Shared, key: Key, container: &Container,
         return;
     };
     let is_taken = || {
-        let slots = lock(&shared.slots.slots);
+        let slots = shared.slots.slots.lock();
         let mut users = slots.values().map(|slot| &slot.user);
         if !users.any(|last| last.replaces == Some(key.0.job)) {
             return false;
@@ -219,7 +219,7 @@ pub(super) fn mount(
 impl Containers {
     /// The jobs that have anonymous volumes on this node which no container uses.
     pub fn jobs_with_idle_volumes(&self) -> BTreeSet<JobId> {
-        let slots = lock(&self.shared.slots.slots);
+        let slots = self.shared.slots.slots.lock();
         let running = running(&self.shared, None);
         let tasks = slots.values().map(|slot| slot.user.task);
         let idle = tasks.filter(|task| !running.contains(task));
@@ -232,7 +232,7 @@ impl Containers {
         // Without a runtime the removals below would do nothing and succeed.
         while self.shared.client.borrow().is_some() {
             let taken = {
-                let mut slots = lock(slots);
+                let mut slots = slots.lock();
                 let running = running(&self.shared, None);
                 let is_idle = |task: TaskId| task.job == job && !running.contains(&task);
                 slots
@@ -242,7 +242,7 @@ impl Containers {
             let Some((name, slot)) = taken else { break };
             for volume in &slot.volumes {
                 if let Err(error) = self.delete_volume(volume).await {
-                    lock(slots).insert(name, slot);
+                    slots.lock().insert(name, slot);
                     return Err(error);
                 }
             }

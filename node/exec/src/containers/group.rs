@@ -22,7 +22,7 @@ use super::client::StartError;
 use super::group_log::GroupLog;
 use super::sidecar::Sidecar;
 use super::worker::{Role, START_TIMEOUT, Status, Worker, stop_requested};
-use super::{Containers, Shared, identity, labels, lock, mounts, sandbox};
+use super::{Containers, Shared, identity, labels, mounts, sandbox};
 use crate::group::failure;
 
 /// A task's launch, with the fields that a [`Launch`] does not serialize.
@@ -150,7 +150,7 @@ pub(super) async fn run(leader: &mut Worker, plan: Plan, is_new: bool) -> Outcom
         .iter()
         .enumerate()
         .filter(|(_, step)| step.is_sidecar);
-    if let Some(entry) = lock(&shared.tracked).get_mut(&key) {
+    if let Some(entry) = shared.tracked.lock().get_mut(&key) {
         entry.group = Some(Progress {
             statuses: statuses.iter().map(watch::Sender::subscribe).collect(),
             sidecars: sidecars.map(|(index, _)| index).collect(),
@@ -344,7 +344,7 @@ impl Group {
 impl Shared {
     /// The state of a task's group, if it has one.
     pub(super) fn group(&self, key: Key) -> Option<Progress> {
-        lock(&self.tracked).get(&key)?.group.clone()
+        self.tracked.lock().get(&key)?.group.clone()
     }
 
     /// Identifies the container of a task's main program.
@@ -354,7 +354,7 @@ impl Shared {
     }
 
     pub(super) fn main_status(&self, key: Key) -> Option<Status> {
-        let tracked = lock(&self.tracked);
+        let tracked = self.tracked.lock();
         let entry = tracked.get(&key)?;
         let main = entry.group.as_ref().and_then(|it| it.statuses.last());
         Some(main.unwrap_or(&entry.status).borrow().clone())
@@ -371,7 +371,10 @@ impl Containers {
 
     /// Whether the main container has started, and has then exited or failed a check.
     pub(crate) fn has_crashed(&self, key: Key) -> bool {
-        let ended = lock(&self.shared.tracked)
+        let ended = self
+            .shared
+            .tracked
+            .lock()
             .get(&key)
             .and_then(|it| it.ended.clone());
         matches!(

@@ -1,7 +1,7 @@
 //! Fetches images and checks their platform.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bollard::errors::Error;
@@ -9,13 +9,14 @@ use bollard::models::ImageInspect;
 use bollard::query_parameters::{CreateImageOptions, RemoveImageOptions};
 use futures::future::{BoxFuture, Shared as FutureShared, WeakShared};
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use starling_wire::{Container, ImageId, Pull, TaskId};
 use tokio::time::timeout;
 
 use super::client::{RuntimeClient, StartError, is_missing};
 use super::image_cache::ImagePin;
 use super::registries::Login;
-use super::{Shared, lock, pinned, registries};
+use super::{Shared, pinned, registries};
 
 /// Maximum time without progress during a pull.
 const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,7 +37,7 @@ impl Fetches {
     /// Joins the image's fetch in progress, or starts one with `begin`. A fetch is cancelled when its last waiter is
     /// dropped.
     fn join(&self, name: &str, begin: impl FnOnce() -> Fetch) -> FutureShared<Fetch> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         all.retain(|_, fetch| fetch.upgrade().is_some());
         if let Some(fetch) = all.get(name).and_then(WeakShared::upgrade) {
             return fetch;

@@ -3,16 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use bollard::errors::Error;
 use bollard::models::ImageInspect;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_replace::{Durability, replace};
 use starling_wire::codec;
 
 use super::client::{RuntimeClient, is_missing};
-use super::{image, lock};
+use super::image;
 
 /// Name of the cache index in the executors' directory.
 const FILE: &str = "images";
@@ -53,7 +53,7 @@ pub(super) struct ImagePin<'a> {
 
 impl Drop for ImagePin<'_> {
     fn drop(&mut self) {
-        let mut pinned = lock(&self.cache.pinned);
+        let mut pinned = self.cache.pinned.lock();
         if let Some(count) = pinned.get_mut(&self.name) {
             *count -= 1;
             if *count == 0 {
@@ -88,7 +88,7 @@ impl ImageCache {
 
     /// Marks an image as used and protects it from eviction until the guard is dropped.
     pub(super) async fn pin(&self, name: &str) -> ImagePin<'_> {
-        *lock(&self.pinned).entry(name.to_owned()).or_default() += 1;
+        *self.pinned.lock().entry(name.to_owned()).or_default() += 1;
         let pin = ImagePin {
             cache: self,
             name: name.to_owned(),
@@ -100,7 +100,7 @@ impl ImageCache {
     }
 
     fn touch(&self, name: &str) {
-        let mut rows = lock(&self.rows);
+        let mut rows = self.rows.lock();
         let used = next(&rows);
         if let Some(row) = rows.get_mut(name) {
             row.used = used;
@@ -109,7 +109,7 @@ impl ImageCache {
 
     /// Whether this node fetched the image that has this name.
     pub(super) fn contains(&self, name: &str, image: &ImageInspect) -> bool {
-        let rows = lock(&self.rows);
+        let rows = self.rows.lock();
         let row = rows.get(name);
         row.is_some_and(|row| image.id.as_ref() == Some(&row.id))
     }
@@ -117,7 +117,7 @@ impl ImageCache {
     /// Records a fetched image. `name` is its ID if it has no tag.
     pub(super) fn record(&self, name: &str, image: &ImageInspect) {
         let bytes = image.size.and_then(|size| u64::try_from(size).ok());
-        let mut rows = lock(&self.rows);
+        let mut rows = self.rows.lock();
         let row = Row {
             id: image.id.clone().unwrap_or_default(),
             bytes: bytes.unwrap_or(0),
@@ -134,21 +134,21 @@ impl ImageCache {
     }
 
     fn save(&self) {
-        let rows = codec::encode(&*lock(&self.rows));
+        let rows = codec::encode(&*self.rows.lock());
         if let Err(error) = replace(&self.file, &rows, Durability::Cached) {
             tracing::warn!(%error, "cannot save the image cache index");
         }
     }
 
     pub(super) fn set_needed(&self, ids: BTreeSet<String>) {
-        *lock(&self.needed) = ids;
+        *self.needed.lock() = ids;
     }
 
     /// The images that may be evicted, least recently used first.
     fn eviction_candidates(&self) -> Vec<(String, Row)> {
-        let mut by_age = Vec::from_iter(lock(&self.rows).clone());
+        let mut by_age = Vec::from_iter(self.rows.lock().clone());
         by_age.sort_by_key(|(_, row)| row.used);
-        let (pinned, needed) = (lock(&self.pinned), lock(&self.needed));
+        let (pinned, needed) = (self.pinned.lock(), self.needed.lock());
         by_age.retain(|(name, row)| {
             !pinned.contains_key(name) && !pinned.contains_key(&row.id) && !needed.contains(&row.id)
         });
@@ -156,7 +156,7 @@ impl ImageCache {
     }
 
     fn is_too_large(&self) -> bool {
-        lock(&self.rows).values().map(|row| row.bytes).sum::<u64>() > self.max_bytes
+        self.rows.lock().values().map(|row| row.bytes).sum::<u64>() > self.max_bytes
     }
 
     /// Evicts unused images while they exceed the size limit, or the runtime's disk is nearly full.
@@ -167,12 +167,12 @@ impl ImageCache {
                 break;
             }
             let _removing = self.removing.lock().await;
-            if lock(&self.pinned).contains_key(&name) {
+            if self.pinned.lock().contains_key(&name) {
                 continue;
             }
             match remove(client, &name, &row.id).await {
                 Ok(()) => {
-                    lock(&self.rows).remove(&name);
+                    self.rows.lock().remove(&name);
                     changed = true;
                 }
                 // A container uses it.
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(names(&image_cache), ["b:1", "c:1", "a:1"]);
         image_cache.save();
         let again = ImageCache::open(dir.path(), 200);
-        assert_eq!(*lock(&again.rows), *lock(&image_cache.rows));
+        assert_eq!(*again.rows.lock(), *image_cache.rows.lock());
         assert!(image_cache.is_too_large() && !again.is_too_large());
         again.set_needed(["sha256:1".to_owned()].into());
         assert!(names(&again).is_empty());

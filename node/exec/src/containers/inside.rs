@@ -19,9 +19,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
+use super::Containers;
 use super::client::{is_missing, request_failed};
 use super::exits::is_process_of;
-use super::{Containers, lock};
 use crate::{CommandError, InsideError};
 
 /// The variable that marks the processes of an interactive command.
@@ -321,7 +321,10 @@ impl Containers {
         let scan =
             tokio::task::spawn_blocking(move || pid.and_then(listening::ephemeral_udp_ports));
         let now = scan.await.ok().flatten().unwrap_or_default();
-        let before = lock(&self.shared.tracked)
+        let before = self
+            .shared
+            .tracked
+            .lock()
             .get_mut(&key)
             .map(|it| std::mem::replace(&mut it.ephemeral_ports, now.clone()));
         if now.is_empty() {

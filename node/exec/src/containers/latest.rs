@@ -1,19 +1,19 @@
 //! Finds the image that a tag has in its registry, through the container runtime. No local tag moves.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bollard::models::ImageInspect;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_wire::ImageId;
 use tokio::time::{Instant, timeout};
 
+use super::Containers;
 use super::client::{RuntimeClient, StartError};
 use super::image::{Layers, find, full_name, pull_with};
 use super::pinned::fingerprint;
 use super::registries::{self, Login};
-use super::{Containers, lock};
 
 /// Maximum time for a registry to resolve a tag.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -111,13 +111,15 @@ impl Containers {
             Lookup::Pull => Layers::Download,
         };
         let (pauses, registry) = (&self.shared.pauses.0, registries::registry(&name));
-        lock(pauses).retain(|_, end| Instant::now() < *end);
-        if lock(pauses).contains_key(registry) {
+        pauses.lock().retain(|_, end| Instant::now() < *end);
+        if pauses.lock().contains_key(registry) {
             return Err(LookupError::RateLimited);
         }
         let found = self.ask_registry(&client, &name, login, layers).await;
         if matches!(found, Err(LookupError::RateLimited)) {
-            lock(pauses).insert(registry.to_owned(), Instant::now() + RATE_LIMIT_PAUSE);
+            pauses
+                .lock()
+                .insert(registry.to_owned(), Instant::now() + RATE_LIMIT_PAUSE);
         }
         found
     }

@@ -6,10 +6,10 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::process::Stdio;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat, open};
 use rustix::io::Errno;
 use starling_runner::client::ExecConfig;
@@ -20,7 +20,7 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::process::Command;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::{ContainerAddress, Containers, lock};
+use super::{ContainerAddress, Containers};
 
 /// The argument that makes the hidden subcommand this guard.
 pub(crate) const GUARD_ARG: &str = "lease-guard";
@@ -88,7 +88,7 @@ impl Leases {
 impl Containers {
     /// Has a task's containers killed at `until`, unless the lease is renewed.
     pub(crate) fn lease(&self, key: Key, until: u64) {
-        let is_first = lock(&self.shared.leases.tasks).insert(key, until).is_none();
+        let is_first = self.shared.leases.tasks.lock().insert(key, until).is_none();
         for address in self.addresses(key) {
             if let Err(error) = self.shared.leases.send(&(address, until))
                 && is_first
@@ -100,12 +100,12 @@ impl Containers {
 
     /// Sends the lease to the guard again, under the container's ID.
     pub(super) fn repeat_lease(&self, key: Key) {
-        let until = lock(&self.shared.leases.tasks).get(&key).copied();
+        let until = self.shared.leases.tasks.lock().get(&key).copied();
         until.into_iter().for_each(|until| self.lease(key, until));
     }
 
     pub(super) fn end_lease(&self, key: Key) {
-        if lock(&self.shared.leases.tasks).remove(&key).is_some() {
+        if self.shared.leases.tasks.lock().remove(&key).is_some() {
             for address in self.addresses(key) {
                 // Otherwise the guard finds at the expiry that the container has ended.
                 let _ = self.shared.leases.send(&(address, u64::MAX));
@@ -115,7 +115,7 @@ impl Containers {
 
     /// They are also known while the runtime is unreachable, because its containers may keep running.
     fn addresses(&self, key: Key) -> Vec<ContainerAddress> {
-        let Some(socket) = lock(&self.shared.last_socket).clone() else {
+        let Some(socket) = self.shared.last_socket.lock().clone() else {
             return Vec::new();
         };
         self.names(key)

@@ -53,10 +53,11 @@ mod worker;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use starling_runner::client::ExecConfig;
 use starling_runner::executor::Executor;
 use starling_runner::launch::{Allocation, ExecEvent, Launch, TaskLimits};
@@ -194,10 +195,6 @@ struct TrackedContainer {
     ephemeral_ports: BTreeSet<u16>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Containers {
     /// Connects to the container runtime and adopts the containers of `config.node`. Containers that never ran or were
     /// terminated by a reboot are removed. Containers without the node's labels are never touched.
@@ -275,20 +272,20 @@ impl Containers {
 
     /// Whether a placement may still run or reappear with the runtime. If so, its resources must be retained.
     pub(crate) fn may_run(&self, key: Key) -> bool {
-        let tracked = lock(&self.shared.tracked);
+        let tracked = self.shared.tracked.lock();
         tracked.get(&key).is_some_and(|entry| entry.ended.is_none())
     }
 
     /// The placements for which [`Containers::may_run`] is true.
     pub(crate) fn running(&self) -> BTreeSet<Key> {
-        let tracked = lock(&self.shared.tracked);
+        let tracked = self.shared.tracked.lock();
         let running = tracked.iter().filter(|(_, entry)| entry.ended.is_none());
         running.map(|(key, _)| *key).collect()
     }
 
     /// Whether this placement was started here and its exit has not been acknowledged.
     pub(crate) fn knows(&self, key: Key) -> bool {
-        lock(&self.shared.tracked).contains_key(&key)
+        self.shared.tracked.lock().contains_key(&key)
     }
 }
 
@@ -313,12 +310,15 @@ impl Executor for Containers {
 
     fn acknowledge(&self, tasks: Vec<(TaskId, Epoch)>) {
         for key in tasks {
-            let exited = lock(&self.shared.tracked)
+            let exited = self
+                .shared
+                .tracked
+                .lock()
                 .get(&key)
                 .is_some_and(|entry| entry.ended.is_some());
             if exited {
                 self.end_lease(key);
-                let entry = lock(&self.shared.tracked).remove(&key);
+                let entry = self.shared.tracked.lock().remove(&key);
                 let shared = Arc::clone(&self.shared);
                 // If the removal fails, the orphan sweep retries it.
                 tokio::spawn(async move {
@@ -333,7 +333,7 @@ impl Executor for Containers {
 
     /// Also removes all remaining containers, since no daemon will adopt them.
     fn shutdown(&self, deadline: Duration) -> BoxFuture<'_, ()> {
-        for entry in lock(&self.shared.tracked).values() {
+        for entry in self.shared.tracked.lock().values() {
             entry.stop(Outcome::Evicted);
         }
         Box::pin(async move {
@@ -344,7 +344,7 @@ impl Executor for Containers {
             self.shared
                 .isolated
                 .release(|key, is_process| !is_process && !running.contains(key));
-            lock(&self.shared.tracked).clear();
+            self.shared.tracked.lock().clear();
             let _ = timeout(REMOVE_TIMEOUT, self.shared.sweep_networks()).await;
         })
     }
@@ -383,7 +383,7 @@ impl Shared {
     /// looked up before the node accepts new tasks, so that a task that is still running is not started here twice.
     async fn publish_client(&self, client: Arc<RuntimeClient>) {
         self.has_connected.store(true, Ordering::Relaxed);
-        *lock(&self.last_socket) = Some(client.path.clone());
+        *self.last_socket.lock() = Some(client.path.clone());
         self.client.send_replace(Some(client));
         self.check_disk();
         let _ = timeout(LOOKUP_TIMEOUT, self.all_looked_up()).await;
@@ -458,7 +458,7 @@ impl Shared {
         let found = self.when_all(|key, entry| entry.ended.is_some() || !exited.contains(key));
         // The remaining outcomes are reported as events.
         let _ = timeout(EXIT_STATUS_TIMEOUT, found).await;
-        let tracked = lock(&self.tracked);
+        let tracked = self.tracked.lock();
         for allocation in allocations {
             let entry = tracked.get(&(allocation.task, allocation.epoch));
             allocation.ended = entry.and_then(|entry| entry.ended.clone());
@@ -468,7 +468,9 @@ impl Shared {
     async fn when_all(&self, holds: impl Fn(&Key, &TrackedContainer) -> bool) {
         loop {
             let progress = self.progress.notified();
-            if lock(&self.tracked)
+            if self
+                .tracked
+                .lock()
                 .iter()
                 .all(|(key, entry)| holds(key, entry))
             {
@@ -491,19 +493,20 @@ impl Shared {
     }
 
     fn stop(&self, key: Key, outcome: Outcome) {
-        if let Some(entry) = lock(&self.tracked).get(&key) {
+        if let Some(entry) = self.tracked.lock().get(&key) {
             entry.stop(outcome);
         }
     }
 
     fn is_given_up(&self, key: Key) -> bool {
-        lock(&self.tracked)
+        self.tracked
+            .lock()
             .get(&key)
             .is_some_and(|entry| entry.given_up)
     }
 
     fn set_given_up(&self, key: Key, given_up: bool) {
-        if let Some(entry) = lock(&self.tracked).get_mut(&key) {
+        if let Some(entry) = self.tracked.lock().get_mut(&key) {
             entry.given_up = given_up;
         }
         self.progress.notify_waiters();
@@ -519,7 +522,7 @@ impl Shared {
 
     /// Emits a warning, once per distinct text.
     async fn warn_once(&self, text: String) {
-        if lock(&self.warned).insert(text.clone()) {
+        if self.warned.lock().insert(text.clone()) {
             // Sending fails only if the daemon is shutting down.
             let _ = self.events.send(ExecEvent::Warning(text)).await;
         }

@@ -17,7 +17,7 @@ use starling_wire::runtime::{Alias, NetworkOptions, is_host, subnet};
 
 use super::client::{RuntimeClient, StartError, describe_error, is_missing, is_response};
 use super::resolvers::SharedNetwork;
-use super::{Shared, labels, lock};
+use super::{Shared, labels};
 
 /// The runtime's default network.
 const BRIDGE: &str = "bridge";
@@ -355,7 +355,7 @@ pub(super) async fn also_attached(
 
 /// The networks of each container of this node that has not ended.
 pub(super) fn lists_in_use(shared: &Shared) -> BTreeSet<Vec<String>> {
-    let tracked = lock(&shared.tracked);
+    let tracked = shared.tracked.lock();
     let entries = tracked.values().filter(|entry| entry.ended.is_none());
     entries.map(|entry| entry.networks.clone()).collect()
 }
@@ -386,7 +386,9 @@ pub(super) async fn sweep(shared: &Shared, client: &RuntimeClient) {
     let Ok(found) = client.docker.list_networks(Some(options)).await else {
         return;
     };
-    let used: BTreeSet<String> = lock(&shared.tracked)
+    let used: BTreeSet<String> = shared
+        .tracked
+        .lock()
         .values()
         .flat_map(|entry| &entry.networks)
         .map(|network| full_name(network, &shared.node))

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::{fs, io};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_replace::{DRAFT_SUFFIX, Durability, replace};
 use starling_runner::runner::Key;
@@ -118,7 +118,7 @@ impl Notes {
 
     /// Updates a container's note, if it still exists.
     pub(super) fn change(&self, key: Key, change: impl FnOnce(&mut Note)) {
-        let _changing = super::lock(&self.changing);
+        let _changing = self.changing.lock();
         if !self.path(key).exists() {
             return;
         }

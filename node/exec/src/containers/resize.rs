@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::client::{Capabilities, RuntimeClient, describe_error};
-use super::{Containers, create, lock};
+use super::{Containers, create};
 
 /// Delay before a failed update is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ const MAX_MEMORY: i64 = 1 << 60;
 impl Containers {
     /// Requests new limits, which apply as soon as the container runs. Requests that wait are merged.
     pub(crate) fn resize(&self, key: Key, limits: TaskLimits) {
-        if let Some(entry) = lock(&self.shared.tracked).get(&key) {
+        if let Some(entry) = self.shared.tracked.lock().get(&key) {
             entry.limits.send_if_modified(|wanted| {
                 let limits = limits.after(*wanted);
                 wanted.replace(limits) != Some(limits)

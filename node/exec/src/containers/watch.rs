@@ -8,7 +8,7 @@ use starling_runner::launch::ExecEvent;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::client::RuntimeClient;
-use super::{Shared, adopt, lock, networks, remove};
+use super::{Shared, adopt, networks, remove};
 
 /// Interval between pings of a connected runtime.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -158,7 +158,7 @@ async fn sweep(shared: &Shared) {
         let wanted = container.labels.as_ref().is_some_and(|labels| {
             let (task, epoch) = labels.key;
             known.insert(format!("{task}-{epoch}"));
-            lock(&shared.tracked).contains_key(&labels.key)
+            shared.tracked.lock().contains_key(&labels.key)
         });
         if !wanted && remove(&client, &container.id).await {
             tracing::info!(container = %container.id, "removed orphaned container");
@@ -171,7 +171,7 @@ async fn sweep(shared: &Shared) {
     networks::sweep(shared, &client).await;
     shared.image_cache.trim(&client).await;
     // The lock keeps a new container from writing a note that this list lacks.
-    let placements = lock(&shared.tracked);
+    let placements = shared.tracked.lock();
     let tracked: BTreeSet<String> = placements
         .keys()
         .map(|(task, epoch)| format!("{task}-{epoch}"))

@@ -17,7 +17,7 @@ use super::exits::{self, Cause, Found, WaitResult};
 use super::group::{self, Plan};
 use super::group_log::Writer;
 use super::output::{Output, Target};
-use super::{Shared, TrackedContainer, health, labels, lock, networks};
+use super::{Shared, TrackedContainer, health, labels, networks};
 
 /// How long a container start waits for an unreachable runtime.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -105,7 +105,7 @@ impl Worker {
     /// Creates the worker for a placement, or returns `None` if it has one. `stop` is the outcome of a stop that an
     /// earlier daemon requested.
     pub(super) fn register(shared: &Arc<Shared>, key: Key, stop: Option<Outcome>) -> Option<Self> {
-        let mut tracked = lock(&shared.tracked);
+        let mut tracked = shared.tracked.lock();
         if tracked.contains_key(&key) {
             return None;
         }
@@ -138,7 +138,7 @@ impl Worker {
     ) -> Self {
         let key = (launch.task, launch.epoch);
         let id = shared.main_id(key).filter(|_| step.is_none());
-        let tracked = lock(&shared.tracked);
+        let tracked = shared.tracked.lock();
         let resized = tracked.get(&key).filter(|_| step.is_none());
         let limits =
             resized.map_or_else(|| watch::channel(None).1, |entry| entry.limits.subscribe());
@@ -185,7 +185,7 @@ impl Worker {
     /// Stores settings from the launch or from the container's labels.
     fn configure(&mut self, grace: Duration, note: Vec<u8>, networks: Vec<String>) {
         (self.grace, self.note) = (grace, note);
-        if let Some(entry) = lock(&self.shared.tracked).get_mut(&self.key) {
+        if let Some(entry) = self.shared.tracked.lock().get_mut(&self.key) {
             entry.networks = networks;
         }
     }
@@ -244,7 +244,7 @@ impl Worker {
         self.shared
             .notes
             .change(self.key, |note| note.told = Some(outcome.clone()));
-        if let Some(entry) = lock(&self.shared.tracked).get_mut(&self.key) {
+        if let Some(entry) = self.shared.tracked.lock().get_mut(&self.key) {
             entry.ended = Some(outcome.clone());
         }
         self.shared.progress.notify_waiters();

@@ -4,9 +4,10 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_runner::{monotonic, procfs};
 use tokio::task::spawn_blocking;
@@ -74,13 +75,13 @@ impl Journal {
         let line = serde_json::to_string(step)? + "\n";
         let mut file = File::options().append(true).open(&self.path)?;
         file.write_all(line.as_bytes())?;
-        let mut steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut steps = self.steps.lock();
         steps.push(step.clone());
         Ok(())
     }
 
     pub(super) fn steps(&self) -> Vec<Step> {
-        let steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
+        let steps = self.steps.lock();
         steps.clone()
     }
 

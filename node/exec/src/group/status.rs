@@ -6,8 +6,8 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use starling_runner::context::name_in_supervisor;
 use starling_runner::launch::{GROUP_VARIABLE, Launch};
@@ -63,7 +63,7 @@ impl ProcessGroups {
     }
 
     fn keys(&self) -> MutexGuard<'_, BTreeSet<Key>> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.keys.lock()
     }
 
     fn path(&self, (task, epoch): Key) -> PathBuf {

@@ -3,10 +3,11 @@
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_api::{ApiError, CHAOS_LABEL, Event, EventKind, FaultView, NodeRef, codes};
 use starling_exec::Executors;
 use starling_local::clock::Clock;
@@ -255,10 +256,7 @@ impl Faults {
     }
 
     fn scheduled(&self) -> MutexGuard<'_, Vec<Arc<ScheduledFault>>> {
-        self.0
-            .scheduled
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.scheduled.lock()
     }
 
     fn now_ms(&self) -> u64 {

@@ -1,9 +1,10 @@
 //! Certificates are ordered, shared and renewed during crashes and partitions.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use starling_net::CallReply;
 use starling_peer::PeerRequest;
@@ -91,7 +92,7 @@ fn start(node: Node, orders: Orders) -> Daemon {
     let mut manager =
         CertificateManager::new(ingress.clone(), local.clone(), dir, None, Some(authority));
     manager.orders.as_mut().unwrap().issue = Box::new(move |host, _| {
-        orders.lock().unwrap().push(host.clone());
+        orders.lock().push(host.clone());
         Box::pin(async move { Ok(issue(host, clock.now())) })
     });
     tokio::spawn(watch);
@@ -136,7 +137,7 @@ fn schedule(seed: u64) {
     });
 
     // Renewal is due after two thirds of the lifetime, so this period has exactly one.
-    orders.lock().unwrap().clear();
+    orders.lock().clear();
     for _ in 0..18 {
         cluster.run_for(Duration::from_secs(1));
         let first = HOSTS.iter().flat_map(|host| expiries(&cluster, host)).min();
@@ -145,7 +146,7 @@ fn schedule(seed: u64) {
             "a certificate expired"
         );
     }
-    let mut orders = orders.lock().unwrap().clone();
+    let mut orders = orders.lock().clone();
     orders.sort();
     assert_eq!(orders, HOSTS);
 

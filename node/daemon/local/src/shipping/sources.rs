@@ -1,9 +1,10 @@
 //! Turns the log files of tasks into lines, and saves how far they have been shipped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_exec::logs::{LogError, LogReader, Piece, Start, Stream};
 use starling_replace::{Durability, replace};
@@ -11,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::queue::{Line, Origin, Queue};
-use super::{Key, Settings, lock};
+use super::{Key, Settings};
 
 /// Maximum number of passes over all tasks in one call. Each reads one chunk of a task.
 const MAX_PASSES: usize = 64;
@@ -140,7 +141,7 @@ impl Source {
         } else {
             self.reader = Some(reader);
         }
-        lock(queue).extend(lines, missed, Instant::now());
+        queue.lock().extend(lines, missed, Instant::now());
         Ok(has_piece)
     }
 }
@@ -202,7 +203,7 @@ impl<'a> Sources<'a> {
                 let Some(source) = self.all.get_mut(&key) else {
                     continue;
                 };
-                if lock(queue).is_busy(Instant::now()) {
+                if queue.lock().is_busy(Instant::now()) {
                     return true;
                 }
                 self.turn = Some(key);
@@ -222,7 +223,7 @@ impl<'a> Sources<'a> {
 
     /// Forgets the finished tasks whose lines have left the queue, and writes the offsets of the others if they have changed.
     pub(super) async fn save(&mut self, queue: &Mutex<Queue>) {
-        let queued = lock(queue).offsets();
+        let queued = queue.lock().offsets();
         self.all.retain(|key, it| {
             !it.is_read
                 || STREAMS

@@ -47,8 +47,8 @@ fn write(dir: &Path, text: &str) {
 /// Reads the log, and empties the queue.
 async fn lines(sources: &mut Sources<'_>, queue: &Mutex<Queue>) -> Vec<String> {
     sources.read(queue).await;
-    let batch = lock(queue).batch(Instant::now());
-    lock(queue).sent(batch.len());
+    let batch = queue.lock().batch(Instant::now());
+    queue.lock().sent(batch.len());
     batch.into_iter().map(|it| it.text).collect()
 }
 
@@ -101,13 +101,13 @@ async fn a_full_queue_waits_for_a_slow_receiver_and_counts_the_lines_that_a_dead
         dir.path(),
         &format!("{}\n", "x".repeat(1_023)).repeat(count),
     );
-    while !lock(&queue).is_busy(Instant::now()) {
+    while !queue.lock().is_busy(Instant::now()) {
         assert!(sources.read(&queue).await);
     }
-    lock(&queue).batch(Instant::now());
+    queue.lock().batch(Instant::now());
     assert!(sources.read(&queue).await);
-    assert_eq!(lock(&queue).totals, Totals::default());
-    assert_eq!(lock(&queue).problem(Instant::now()), None);
+    assert_eq!(queue.lock().totals, Totals::default());
+    assert_eq!(queue.lock().problem(Instant::now()), None);
 
     tokio::time::advance(STALL_TIME).await;
     while sources.read(&queue).await {}
@@ -116,9 +116,9 @@ async fn a_full_queue_waits_for_a_slow_receiver_and_counts_the_lines_that_a_dead
         shipped_lines,
         dropped_lines,
         ..
-    } = lock(&queue).totals;
+    } = queue.lock().totals;
     assert!(dropped_lines > 0 && shipped_lines + dropped_lines == count as u64);
-    let problem = lock(&queue).problem(Instant::now()).unwrap();
+    let problem = queue.lock().problem(Instant::now()).unwrap();
     assert!(
         problem.ends_with(&format!("dropped lines: {dropped_lines}")),
         "{problem}"

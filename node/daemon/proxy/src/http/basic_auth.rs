@@ -1,13 +1,14 @@
 //! HTTP basic authentication against htpasswd entries.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::BASE64;
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderMap};
 use md5::{Digest as _, Md5};
+use parking_lot::{Mutex, MutexGuard};
 use sha1::Sha1;
 use starling_wire::route::BasicAuth;
 use subtle::ConstantTimeEq as _;
@@ -84,7 +85,7 @@ impl Passwords {
     }
 
     fn correct(&self) -> MutexGuard<'_, BTreeSet<[u8; 32]>> {
-        self.correct.lock().unwrap_or_else(PoisonError::into_inner)
+        self.correct.lock()
     }
 }
 

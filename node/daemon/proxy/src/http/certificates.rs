@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::crypto::ring;
 use rustls::pki_types::{PrivateKeyDer, UnixTime};
@@ -59,12 +60,12 @@ impl Certificates {
                 entries.or_default().push((it.validity, Arc::clone(&key)));
             }
         }
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = index;
+        *self.0.write() = index;
     }
 
     /// `host` must be in lower case.
     pub(crate) fn has(&self, host: &str) -> bool {
-        let index = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.0.read();
         index.of(host).next().is_some()
     }
 
@@ -87,7 +88,7 @@ impl ResolvesServerCert for Certificates {
             hello.server_name()?.to_ascii_lowercase(),
             UnixTime::now().as_secs(),
         );
-        let index = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.0.read();
         let best = index
             .of(&host)
             .max_by_key(|(validity, key)| preference(*validity, key, now));

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limit::Counter;
@@ -109,10 +110,7 @@ impl ClientPermit {
     fn take(mut self, address: IpAddr) -> Option<Self> {
         let address = address.to_canonical();
         {
-            let mut per_address = self
-                .per_address
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut per_address = self.per_address.lock();
             let count = per_address.entry(address).or_default();
             if *count >= MAX_PER_ADDRESS {
                 return None;
@@ -127,10 +125,7 @@ impl ClientPermit {
 impl Drop for ClientPermit {
     fn drop(&mut self) {
         let Some(address) = self.address else { return };
-        let mut per_address = self
-            .per_address
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut per_address = self.per_address.lock();
         if let Some(count) = per_address.get_mut(&address) {
             *count -= 1;
             if *count == 0 {
@@ -162,6 +157,6 @@ mod tests {
         inside.pop();
         assert!(clients.acquire(mapped).await.is_some());
         drop(inside);
-        assert!(clients.count() == 0 && clients.per_address.lock().unwrap().is_empty());
+        assert!(clients.count() == 0 && clients.per_address.lock().is_empty());
     }
 }

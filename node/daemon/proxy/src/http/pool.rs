@@ -7,8 +7,8 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use hyper::body::{Bytes, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1::SendRequest;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
@@ -191,7 +192,7 @@ impl Owner {
 impl Drop for Owner {
     fn drop(&mut self) {
         if *self.has_claimed.get_mut() {
-            let mut idle = self.pool.lock();
+            let mut idle = self.pool.0.lock();
             let own = idle
                 .links
                 .extract_if(|key, _| key.owner == Some(self.number));
@@ -202,12 +203,8 @@ impl Drop for Owner {
 }
 
 impl Pool {
-    fn lock(&self) -> MutexGuard<'_, Idle> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn owner(&self) -> Owner {
-        let mut idle = self.lock();
+        let mut idle = self.0.lock();
         idle.owners += 1;
         Owner {
             number: idle.owners,
@@ -219,7 +216,7 @@ impl Pool {
     /// Takes the most recently used connection, so that surplus ones expire.
     pub(crate) fn take(&self, key: &Key) -> Option<Link> {
         let pop = || {
-            let mut idle = self.lock();
+            let mut idle = self.0.lock();
             let (until, link) = idle.links.get_mut(key)?.pop()?;
             idle.count -= 1;
             Some((until, link))
@@ -231,7 +228,7 @@ impl Pool {
     }
 
     fn put(&self, link: Link) {
-        let (mut idle, now) = (self.lock(), Instant::now());
+        let (mut idle, now) = (self.0.lock(), Instant::now());
         if idle.count < MAX_IDLE && now < link.opened_at + MAX_AGE {
             idle.count += 1;
             idle.links
@@ -248,7 +245,7 @@ impl Pool {
     async fn expire(self) {
         loop {
             sleep(IDLE_TIMEOUT).await;
-            let (mut idle, now) = (self.lock(), Instant::now());
+            let (mut idle, now) = (self.0.lock(), Instant::now());
             idle.links.retain(|_, links| {
                 links.retain(|(until, _)| *until > now);
                 !links.is_empty()

@@ -5,14 +5,13 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use hyper::Uri;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::lock;
 
 const MASK: u8 = b'~';
 
@@ -33,7 +32,7 @@ impl RawQueries {
     /// Encodes the bytes that were masked in this URI.
     pub(crate) fn restore(&self, uri: &mut Uri) {
         let Some(query) = uri.query() else { return };
-        let mut masked = lock(&self.masked);
+        let mut masked = self.masked.lock();
         if masked.is_empty()
             || masked
                 .iter()
@@ -98,7 +97,7 @@ impl<S> Masking<S> {
                 (At::Path, b'?') => At::Query(0),
                 (At::Path, _) => At::Path,
                 (At::Query(at), b'"' | b'<' | b'>') => {
-                    let mut masked = lock(&self.queries.masked);
+                    let mut masked = self.queries.masked.lock();
                     if masked.last().is_some_and(|it| it.0 >= at) {
                         masked.clear();
                     }

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -14,6 +14,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use parking_lot::Mutex;
 use starling_peer::caller::Caller;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -30,7 +31,6 @@ use crate::http::pool::Owner;
 use crate::http::raw_query::{Masking, RawQueries};
 use crate::http::reply::Reply;
 use crate::http::site::Site;
-use crate::lock;
 use crate::service::accept;
 use crate::threads::{Share, Threads};
 
@@ -79,7 +79,7 @@ impl ClientConnection {
     /// Completes when there has been no request for [`HEAD_TIMEOUT`]. hyper has no such timeout for HTTP/2.
     async fn idle(&self) {
         loop {
-            let ((open, ended_at), now) = (*lock(&self.requests), Instant::now());
+            let ((open, ended_at), now) = (*self.requests.lock(), Instant::now());
             match open {
                 0 if now >= ended_at + HEAD_TIMEOUT => return,
                 0 => sleep_until(ended_at + HEAD_TIMEOUT).await,
@@ -94,7 +94,7 @@ struct OpenRequest(Arc<ClientConnection>, bool);
 
 impl OpenRequest {
     fn new(connection: Arc<ClientConnection>) -> Self {
-        lock(&connection.requests).0 += 1;
+        connection.requests.lock().0 += 1;
         Self(connection, false)
     }
 }
@@ -104,7 +104,7 @@ impl Drop for OpenRequest {
         if self.1 {
             self.0.queries.expect_request();
         }
-        let mut requests = lock(&self.0.requests);
+        let mut requests = self.0.requests.lock();
         *requests = (requests.0 - 1, Instant::now());
     }
 }

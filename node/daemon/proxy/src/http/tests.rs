@@ -8,9 +8,10 @@ mod protocols;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use hyper::StatusCode;
+use parking_lot::Mutex;
 use starling_peer::caller::Caller;
 use starling_wire::route::Route;
 use starling_wire::{JobId, TaskId};
@@ -56,7 +57,7 @@ impl Site for Tasks {
         _caller: Caller,
     ) -> Result<Connected<TcpStream>, Reply> {
         let address = {
-            let mut addresses = self.addresses.lock().unwrap();
+            let mut addresses = self.addresses.lock();
             addresses.rotate_left(1);
             *addresses.back().unwrap()
         };
@@ -101,7 +102,7 @@ impl Site for Tasks {
     }
 
     fn count(&self, status: StatusCode) {
-        self.counted.lock().unwrap().push(status.as_u16());
+        self.counted.lock().push(status.as_u16());
     }
 }
 
@@ -226,7 +227,7 @@ async fn requests_on_one_connection_go_to_different_tasks() {
         .unwrap();
     let answer = until(&mut client, "</html>\n").await;
     assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
-    assert_eq!(*counted.lock().unwrap(), [200, 200, 200, 404]);
+    assert_eq!(*counted.lock(), [200, 200, 200, 404]);
 }
 
 #[tokio::test]
@@ -300,7 +301,7 @@ async fn only_safe_requests_are_retried_on_another_task() {
     assert!(answer.contains("fine"), "{answer}");
     let post = "POST / HTTP/1.1\r\nhost: app\r\ncontent-length: 1\r\n\r\nx";
     assert!(ask(post, "</html>\n").await.starts_with("HTTP/1.1 502"));
-    assert_eq!(*counted.lock().unwrap(), [200, 502]);
+    assert_eq!(*counted.lock(), [200, 502]);
 }
 
 #[tokio::test]

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::Mutex;
 use starling_units::Backoff;
 use starling_wire::NodeId;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
@@ -23,7 +24,7 @@ use super::tls::Tls;
 use crate::endpoint::Key;
 use crate::protocol::{Member, Open};
 use crate::router::State;
-use crate::{lock, threads};
+use crate::threads;
 
 /// Time without a sign of life after which another task is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -109,7 +110,7 @@ impl PeerState {
     fn abort(&mut self, is_wanted: impl Fn(Option<Key>) -> bool) {
         let sockets = self.sockets.iter().filter_map(Weak::upgrade);
         sockets
-            .filter(|it| is_wanted(*lock(&it.target)))
+            .filter(|it| is_wanted(*it.target.lock()))
             .for_each(|it| it.abort());
     }
 
@@ -136,7 +137,7 @@ impl Peer {
     }
 
     pub(super) fn update(self: &Arc<Self>, State { view, cluster, .. }: &State) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let before = state.addresses().unwrap_or_default().to_vec();
         match cluster.members.get(&self.node) {
             None if cluster.is_open => {}
@@ -181,7 +182,7 @@ impl Peer {
         state.judge = Some(AbortOnDropHandle::new(tokio::spawn(async move {
             peer.silence(2 * peer.connect_timeout()).await;
             tracing::debug!(node = %peer.node.short(), "closing the links of a lost node");
-            let mut state = lock(&peer.state);
+            let mut state = peer.state.lock();
             state.close_all();
             state.judge = None;
         })));
@@ -189,7 +190,7 @@ impl Peer {
 
     /// Registers a new link. Fails unless the node is a member.
     pub(super) fn admit(self: &Arc<Self>, link: &mut Link) -> io::Result<()> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_doubtful = state.member.as_ref().map(is_doubtful);
         let is_doubtful =
             is_doubtful.ok_or_else(|| io::Error::other("the node is not a member"))?;
@@ -206,7 +207,9 @@ impl Peer {
     }
 
     pub(crate) fn connect_timeout(&self) -> Duration {
-        match lock(&self.state)
+        match self
+            .state
+            .lock()
             .member
             .as_ref()
             .is_some_and(|it| it.is_at_other_site)
@@ -225,7 +228,7 @@ impl Peer {
                 self.pings.send_replace(());
                 sleep(time - time / 4).await;
                 if self.heard.count() == before {
-                    lock(&self.state).silent_at = Some((Instant::now(), before));
+                    self.state.lock().silent_at = Some((Instant::now(), before));
                     return;
                 }
             }
@@ -234,7 +237,7 @@ impl Peer {
 
     /// Whether the node recently failed to respond, and has given no sign of life since.
     pub(super) fn is_silent(&self) -> bool {
-        let silent_at = lock(&self.state).silent_at;
+        let silent_at = self.state.lock().silent_at;
         silent_at
             .is_some_and(|(at, count)| self.heard.count() == count && at.elapsed() < SILENT_TIME)
     }
@@ -242,7 +245,7 @@ impl Peer {
     /// Whether a connection should use a link. At the first contact, waits for the result of a dial.
     pub(super) async fn is_direct(self: &Arc<Self>) -> bool {
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if state.addresses().is_none() {
                 return false;
             }
@@ -275,7 +278,7 @@ impl Peer {
                         self.reach.send_replace(Reach::Direct(address));
                         let _ = self.control(link).await;
                         self.reach.send_replace(Reach::Unknown);
-                        lock(&self.state).idle.clear();
+                        self.state.lock().idle.clear();
                         delay = DIAL_DELAY.first;
                     }
                     Err(error) => {
@@ -300,7 +303,7 @@ impl Peer {
 
     /// Closes the expired links. Returns whether the node is no longer used.
     fn expire(&self) -> bool {
-        let (mut state, now) = (lock(&self.state), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         state.idle.retain(|_, links| {
             links.retain(|(until, _)| *until > now);
             !links.is_empty()
@@ -331,7 +334,9 @@ impl Peer {
 
     async fn dial_control(self: &Arc<Self>) -> io::Result<(Box<Link>, SocketAddr)> {
         // The node's report is absent while its daemon is, but its proxy must still answer pings.
-        let addresses = lock(&self.state)
+        let addresses = self
+            .state
+            .lock()
             .member
             .as_ref()
             .map(|it| it.addresses.clone());
@@ -385,14 +390,14 @@ impl Peer {
     }
 
     fn take_idle(&self) -> Option<Box<Link>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let (_, link) = state.idle.get_mut(&threads::current())?.pop()?;
         Some(link)
     }
 
     fn put_idle(&self, link: Box<Link>) {
-        *lock(&link.socket.target) = None;
-        let mut state = lock(&self.state);
+        *link.socket.target.lock() = None;
+        let mut state = self.state.lock();
         if state.used_at.is_some() {
             let idle = state.idle.entry(threads::current()).or_default();
             if idle.len() < MAX_IDLE {
@@ -426,8 +431,8 @@ impl Peer {
             };
             match exchange.await {
                 Ok(Ok(())) => {
-                    *lock(&link.socket.target) = Some(open.key);
-                    lock(&self.state).sessions += 1;
+                    *link.socket.target.lock() = Some(open.key);
+                    self.state.lock().sessions += 1;
                     return Ok(Ok(Session(Some(link), Arc::clone(self))));
                 }
                 Ok(Err(reason)) => {
@@ -459,7 +464,7 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        lock(&self.1.state).sessions -= 1;
+        self.1.state.lock().sessions -= 1;
         let Some(mut link) = self.0.take() else {
             return;
         };

@@ -371,7 +371,7 @@ impl Secrets {
                     survey.entries.contains_key(&id) && survey.holders(&id) != [shared.node.me];
                 if is_elsewhere
                     || shared.backups.is_removed(&alias(&id))
-                    || crate::lock(&shared.withdrawn).contains(&id)
+                    || shared.withdrawn.lock().contains(&id)
                 {
                     continue;
                 }

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_engine::trust::Roster;
@@ -16,7 +16,7 @@ use starling_types::ids::{Digest, NodeId};
 
 use super::{Backup, Manifest, Signed};
 use crate::catalog::{MAX_ENTRIES, open_dir};
-use crate::{Sealed, SecretError, lock};
+use crate::{Sealed, SecretError};
 
 /// The subdirectory with the newest manifest of each admin.
 const MANIFESTS: &str = "manifests";
@@ -124,15 +124,15 @@ impl Store {
 
     #[cfg(test)]
     pub(super) fn clear(&self) {
-        *lock(&self.index) = Index::default();
+        *self.index.lock() = Index::default();
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        lock(&self.index).values.is_empty()
+        self.index.lock().values.is_empty()
     }
 
     pub(crate) fn inventory(&self) -> Inventory {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         Inventory {
             manifests: index.manifests.values().map(|it| it.0.clone()).collect(),
             values: index.values.keys().copied().collect(),
@@ -142,7 +142,7 @@ impl Store {
 
     /// The values that are sealed to a key.
     pub(super) fn sealed_to(&self, key: Recipient) -> BTreeSet<Digest> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         let values = index.values.iter().filter(|(_, (_, to))| *to == key);
         values.map(|(alias, _)| *alias).collect()
     }
@@ -152,16 +152,16 @@ impl Store {
     }
 
     pub(super) fn state_of(&self, admin: &NodeId) -> Option<Digest> {
-        Some(lock(&self.index).manifests.get(admin)?.1.state)
+        Some(self.index.lock().manifests.get(admin)?.1.state)
     }
 
     pub(super) fn is_removed(&self, alias: &Digest) -> bool {
-        lock(&self.index).is_removed(alias)
+        self.index.lock().is_removed(alias)
     }
 
     /// The values in an admin's manifest that are absent, or sealed to another key, or signed by a former admin.
     pub(super) fn missing(&self, admin: &NodeId, roster: &Roster) -> Vec<Digest> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         let Some((_, manifest)) = index.manifests.get(admin) else {
             return Vec::new();
         };
@@ -175,7 +175,7 @@ impl Store {
 
     /// The manifests that list a version as removed which is live in that of `admin`.
     pub(super) fn contradicting(&self, admin: &NodeId) -> Vec<Signed> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         let Some((_, own)) = index.manifests.get(admin) else {
             return Vec::new();
         };
@@ -193,36 +193,37 @@ impl Store {
             &self.path(MANIFESTS, &signed.signer.0),
             &codec::encode(&signed),
         )?;
-        lock(&self.index)
+        self.index
+            .lock()
             .manifests
             .insert(signed.signer, (signed, manifest));
         Ok(())
     }
 
     pub(super) fn put_value(&self, signed: &Signed, backup: &Backup) -> Result<(), SecretError> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         if index.values.len() >= MAX_ENTRIES && !index.values.contains_key(&backup.alias) {
             return Err(SecretError::Full);
         }
         drop(index);
         write_secret(&self.path(VALUES, &backup.alias.0), &codec::encode(signed))?;
         let held = (signed.signer, backup.value.recipient());
-        lock(&self.index).values.insert(backup.alias, held);
+        self.index.lock().values.insert(backup.alias, held);
         Ok(())
     }
 
     pub(super) fn put_key(&self, key: Sealed) -> Result<(), SecretError> {
-        let mut keys = lock(&self.index).keys.clone();
+        let mut keys = self.index.lock().keys.clone();
         keys.insert(0, key);
         keys.truncate(MAX_KEYS);
         write_secret(&self.dir.join(KEYS), &codec::encode(&keys))?;
-        lock(&self.index).keys = keys;
+        self.index.lock().keys = keys;
         Ok(())
     }
 
     /// Deletes the removed values, and the manifests of former admins that are no longer needed.
     pub(super) fn prune(&self, roster: &Roster) -> Result<(), SecretError> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         let removed = Vec::from_iter(
             index
                 .values
@@ -240,11 +241,11 @@ impl Store {
         };
         for alias in removed {
             delete(self.path(VALUES, &alias.0))?;
-            lock(&self.index).values.remove(&alias);
+            self.index.lock().values.remove(&alias);
         }
         for admin in superseded {
             delete(self.path(MANIFESTS, &admin.0))?;
-            lock(&self.index).manifests.remove(&admin);
+            self.index.lock().manifests.remove(&admin);
         }
         Ok(())
     }

@@ -19,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 use super::launch::{self, Attached};
 use super::{Published, Supervisor};
 use crate::directory::Directory;
-use crate::lock;
 
 /// Interval between checks that the proxy responds, and the number of failed ones after which it is killed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -229,7 +228,10 @@ impl Session {
                 Notice::Wake(job) => self.directory.request_wake(job),
                 Notice::Usage(request, usage) => {
                     let shared = &self.supervisor().0;
-                    lock(&shared.traffic).record(self.number, usage, tokio::time::Instant::now());
+                    shared
+                        .traffic
+                        .lock()
+                        .record(self.number, usage, tokio::time::Instant::now());
                     shared
                         .measured
                         .send_modify(|all| _ = all.insert(self.number, request));

@@ -13,7 +13,7 @@ use starling_local::identity::{CLUSTER_KEY, IdentityError, MEMBERS, remove_file,
 use starling_wire::trust::SignedEntry;
 use starling_wire::{Signer, codec};
 
-use super::{Membership, lock};
+use super::Membership;
 
 /// Maximum size of the file, in bytes. A full log is smaller.
 const MAX_FILE: usize = 64 << 20;
@@ -63,7 +63,7 @@ impl Membership {
     async fn update_copies(&self, handle: &Handle, dir: PathBuf) -> Result<(), String> {
         let log = handle.read(|engine| engine.trust_log().clone()).await;
         let log = Arc::new(log.map_err(|error| report(&error))?);
-        *lock(&self.0.log) = log.clone();
+        *self.0.log.lock() = log.clone();
         let written = tokio::task::spawn_blocking(move || write_copy(&dir, &log)).await;
         written
             .map_err(|error| report(&error))?

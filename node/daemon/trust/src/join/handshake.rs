@@ -20,7 +20,7 @@ use starling_net::{Channel, Rejection};
 use starling_wire::trust::{Action, EntryHash, InviteProof, SignedEntry};
 use starling_wire::{Ed25519, NodeId, codec};
 
-use super::{Daemon, Denial, Membership, lock};
+use super::{Daemon, Denial, Membership};
 
 /// Maximum size of a hello or a verdict, in bytes.
 const MAX_HELLO: usize = 16 * 1024;
@@ -135,13 +135,13 @@ impl Handshake<'_> {
         if roster.member(&self.peer).is_some() {
             Verdict::Member
         } else if let Some(expulsion) = roster.expelled().get(&self.peer) {
-            let log = lock(&self.membership.0.log);
+            let log = self.membership.0.log.lock();
             let entry = log.get(&expulsion.entry).map(|entry| entry.signed.clone());
             entry.map_or(Verdict::Denied(Denial::Expelled), Verdict::Expelled)
         } else if roster.suspended().contains_key(&self.peer) {
             Verdict::Denied(Denial::Suspended)
         } else {
-            Verdict::Unknown(lock(&self.membership.0.log).known())
+            Verdict::Unknown(self.membership.0.log.lock().known())
         }
     }
 
@@ -163,7 +163,7 @@ impl Handshake<'_> {
 
     /// Receives entries from an unknown peer, and stores them if they make it a member.
     async fn catch_up(&mut self) -> Result<(), Rejection> {
-        let mut log = lock(&self.membership.0.log).clone();
+        let mut log = self.membership.0.log.lock().clone();
         let is_first = log.genesis().is_none();
         let mut received = Vec::new();
         loop {
@@ -179,7 +179,7 @@ impl Handshake<'_> {
             let verdict = codec::encode(&Verdict::Unknown(log.known()));
             self.channel.send(&verdict).await?;
         }
-        let before = lock(&self.membership.0.log).roster().clone();
+        let before = self.membership.0.log.lock().roster().clone();
         let reinstates = starling_engine::trust::reinstates(&before, log.roster());
         if log.roster().member(&self.peer).is_some() && !reinstates {
             let command = match is_first {

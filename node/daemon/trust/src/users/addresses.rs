@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, stream};
+use parking_lot::{Mutex, MutexGuard};
 use starling_api::{ApiError, ApiNode, MAX_API_NODES, codes};
 use starling_engine::Engine;
 use starling_engine::trust::Roster;
@@ -128,7 +129,7 @@ impl Directory {
     }
 
     fn known(&self) -> MutexGuard<'_, Cache> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// The admins among `wanted`, and a few with known addresses. Never waits for other nodes.
