@@ -26,7 +26,7 @@ use crate::descriptors::Descriptors;
 use crate::directory::Directory;
 use crate::traffic::{Ledger, report_traffic};
 use launch::Attached;
-pub use launch::{CHECK, SUBCOMMAND, can_adopt};
+pub use launch::{CHECK, SUBCOMMAND};
 use session::Session;
 
 /// How long descriptors of the previous daemon stay open without a user. The container runtime may be slow to respond.

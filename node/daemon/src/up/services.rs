@@ -278,11 +278,7 @@ pub(super) async fn run(
         // The driver did not shut down, so stop the runner that this start may have launched.
         executor.shutdown(Duration::from_secs(1)).await;
     }
-    let is_adopted = match starling_driver::reload::next_program() {
-        Ok(exe) if handle.restarts() => services::supervisor::can_adopt(exe).await,
-        _ => handle.keeps_tasks(),
-    };
-    proxy.finish(is_adopted).await;
+    proxy.finish(handle.keeps_tasks()).await;
     services.stop().await;
     let _ = tokio::time::timeout(
         Duration::from_secs(1),

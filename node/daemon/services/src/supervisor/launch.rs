@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use starling_proxy::channel::{self, Reader, Writer};
-use starling_proxy::protocol::{Hello, Label, Notice, Program};
+use starling_proxy::protocol::{Hello, Label, Notice};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
@@ -22,7 +22,8 @@ use crate::descriptors::Descriptors;
 
 /// The hidden subcommand. Its argument is the path of the socket, or [`CHECK`].
 pub const SUBCOMMAND: &str = "proxy";
-/// The argument with which the subcommand only exits successfully.
+/// The argument with which the subcommand only exits successfully. A daemon of 0.4.0 ends its proxy unless the
+/// program that it reloads into does that. Remove it in 0.6.0.
 pub const CHECK: &str = "--check";
 const SOCKET: (&str, &str) = ("proxy-", ".sock");
 /// Maximum time for a proxy to greet a daemon.
@@ -191,18 +192,4 @@ pub(super) async fn reap(pid: u32) -> Option<String> {
         sleep(EXIT_TIMEOUT.1).await;
     }
     None
-}
-
-/// Whether the daemon in this file can take over a proxy. One from before 0.4.0 could not bind the proxy's ports.
-pub async fn can_adopt(program: &Path) -> bool {
-    if Program::at(program) == Program::own() {
-        return true;
-    }
-    let mut check = tokio::process::Command::new(program);
-    check
-        .args([SUBCOMMAND, CHECK])
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
-    let checked = timeout(GREETING_TIMEOUT, check.output()).await;
-    !matches!(checked, Ok(Ok(output)) if !output.status.success())
 }
