@@ -1,7 +1,7 @@
 //! Labels, staged updates, followed repositories and upgrades.
 
 mod follow;
-mod upgrade;
+pub(crate) mod upgrade;
 
 use starling_api::UpdateState;
 

@@ -1,6 +1,8 @@
 //! Released versions beside this one, and upgrades of their data directories. `.ci/released` builds them. The tests are
 //! skipped unless `STARLING_RELEASED` lists their paths, oldest first and separated by colons.
 
+mod upgrade;
+
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -16,6 +18,28 @@ fn released() -> Vec<PathBuf> {
         return Vec::new();
     };
     std::env::split_paths(&paths).collect()
+}
+
+/// The only release that works in a cluster with this version.
+fn previous() -> Option<PathBuf> {
+    released().pop()
+}
+
+/// Stops all daemons, but not their tasks, and starts them with this version.
+async fn upgrade_while_stopped(world: &mut World) {
+    let count = world.fleet.members.len();
+    for at in 0..count {
+        world.has_address_book(at).await;
+        world.keep_address(at).await;
+    }
+    for at in 0..count {
+        world.fleet.hang_up(at).await.unwrap();
+    }
+    world.fleet.set_program(Path::new(EXE));
+    for at in 0..count {
+        world.boot(at).await;
+    }
+    world.formed(count).await;
 }
 
 fn service(count: u32) -> JobRequest {
@@ -34,13 +58,8 @@ async fn runs(world: &World, at: usize, job: &str, count: u32) {
 #[tokio::test]
 #[ignore = "needs builds of the released versions"]
 async fn a_mixed_version_cluster_runs_jobs_and_survives_the_loss_of_owners() {
-    for old in released() {
-        mixed_cluster(&old).await;
-    }
-}
-
-async fn mixed_cluster(old: &Path) {
-    let mut world = World::start(temp_dir(), old, 2, &[]).await;
+    let Some(old) = previous() else { return };
+    let mut world = World::start(temp_dir(), &old, 2, &[]).await;
     world.fleet.set_program(Path::new(EXE));
     for _ in 0..2 {
         world.fleet.add().await.unwrap();
@@ -56,16 +75,11 @@ async fn mixed_cluster(old: &Path) {
         for at in 0..4 {
             let detail = world.over(at, job).await;
             assert_eq!(detail.summary.succeeded, 8, "{job} as {at} sees it");
-            if at < 2 {
-                // This version's command reads output from daemons of its own version.
-                continue;
-            }
             let task = format!("{job}.3");
             let output = world.cli(at, &["logs", &task]).await.ok();
             assert_eq!(output, "from 3\n", "{task} as {at} sees it");
         }
     }
-    // Older nodes neither copy results nor run tasks with items.
     let script = "echo $STARLING_INDEX >$STARLING_INDEX.out";
     for (name, tasks) in [("plain", "--count=8"), ("items", "--array=1-8")] {
         let into = world.root().join(name);
@@ -174,24 +188,12 @@ async fn upgrade_and_lock(old: &Path) {
         };
         jobs.push(world.client(at).submit(&request).await.unwrap().job);
         runs(&world, at, &jobs[at], 1).await;
-        world.has_address_book(at).await;
-        // The old token must still reach the nodes.
-        world.keep_address(at).await;
     }
-    world.fleet.set_program(Path::new(EXE));
-    let restart = async |world: &mut World, at: usize, count: usize| {
-        world.fleet.hang_up(at).await.unwrap();
-        world.boot(at).await;
-        world.formed(count).await;
-    };
-    restart(&mut world, 0, 3).await;
+    upgrade_while_stopped(&mut world).await;
     world.cli(0, &["trust", "enable"]).await.fails(2);
     world.cli(0, &["trust", "enable", "--yes"]).await.ok();
-    lock_is_refused(&world, "upgrade it", 2).await;
     let error = world.cli(0, &["expel", "node-1"]).await.fails(1);
     assert!(error.contains("shared secret"), "{error}");
-    restart(&mut world, 1, 3).await;
-    restart(&mut world, 2, 3).await;
     world.fleet.add_with_token(token.clone()).await.unwrap();
     world.formed(4).await;
     lock_is_refused(&world, "trust confirm", 1).await;
@@ -202,7 +204,9 @@ async fn upgrade_and_lock(old: &Path) {
         until_true("the secret is deleted", SOON, || !secret.exists()).await;
     }
     crate::membership::refusal(&token).await;
-    restart(&mut world, 1, 4).await;
+    world.fleet.hang_up(1).await.unwrap();
+    world.boot(1).await;
+    world.formed(4).await;
     for job in &jobs {
         runs(&world, 3, job, 1).await;
     }
@@ -285,10 +289,13 @@ async fn upgrade_with_classes(old: &Path) {
 #[tokio::test]
 #[ignore = "needs builds of the released versions"]
 async fn a_project_is_adopted_during_an_update_and_obeys_the_old_client() {
-    let Some(old) = released().pop() else { return };
-    let mut world = World::start(temp_dir(), &old, 3, &[]).await;
-    let old_cli = async |world: &World, args: &[&str]| {
-        let mut command = tokio::process::Command::new(&old);
+    // 0.3.0 is the last release without declarations.
+    let [_, _, old, .., previous] = &released()[..] else {
+        return;
+    };
+    let mut world = World::start(temp_dir(), old, 3, &[]).await;
+    let cli = async |program: &Path, world: &World, args: &[&str]| {
+        let mut command = tokio::process::Command::new(program);
         command
             .args(args)
             .env("STARLING_DATA_DIR", &world.member(1).dir);
@@ -314,19 +321,12 @@ async fn a_project_is_adopted_during_an_update_and_obeys_the_old_client() {
         std::fs::write(world.root().join(format!("go{version}")), "").unwrap()
     };
     release(&world, 1);
-    old_cli(&world, &["apply", "-f", &file(&world, 1)]).await;
+    cli(old, &world, &["apply", "-f", &file(&world, 1)]).await;
     processes_are(&world, &["db-1", "web-1"]).await;
-    old_cli(&world, &["apply", "--detach", "-f", &file(&world, 2)]).await;
+    cli(old, &world, &["apply", "--detach", "-f", &file(&world, 2)]).await;
     processes_are(&world, &["db-1", "web-1", "web-2"]).await;
 
-    world.fleet.set_program(Path::new(EXE));
-    for at in 0..3 {
-        world.has_address_book(at).await;
-        world.keep_address(at).await;
-        world.fleet.hang_up(at).await.unwrap();
-        world.boot(at).await;
-        world.formed(3).await;
-    }
+    upgrade_while_stopped(&mut world).await;
     until("the jobs are adopted", SOON, async || {
         let all = world.client(2).declared("home").await.unwrap().services;
         let expected = [
@@ -348,15 +348,15 @@ async fn a_project_is_adopted_during_an_update_and_obeys_the_old_client() {
     assert_eq!(jobs.iter().filter(|it| it.project == "home").count(), 4);
 
     release(&world, 3);
-    old_cli(&world, &["apply", "-f", &file(&world, 3)]).await;
-    old_cli(&world, &["scale", "web", "2"]).await;
-    old_cli(&world, &["stop", "db"]).await;
+    cli(previous, &world, &["apply", "-f", &file(&world, 3)]).await;
+    cli(previous, &world, &["scale", "web", "2"]).await;
+    cli(previous, &world, &["stop", "db"]).await;
     assert_eq!(processes_are(&world, &["web-3", "web-3"]).await, 5);
     assert_eq!(
         world.client(0).declared("home").await.unwrap().services[1].state,
         DeclaredState::Stopped
     );
-    old_cli(&world, &["down", "home"]).await;
+    cli(previous, &world, &["down", "home"]).await;
     processes_are(&world, &[]).await;
     world.end().await;
 }

@@ -38,7 +38,7 @@ fn archive(root: &Path, name: &str, script: &str) -> String {
     file
 }
 
-async fn upgrade_when(
+pub(crate) async fn upgrade_when(
     world: &World,
     at: usize,
     holds: impl Fn(&UpgradeView) -> bool,
@@ -56,7 +56,7 @@ async fn upgrade_when(
     .await
 }
 
-fn states(view: &UpgradeView) -> Vec<&str> {
+pub(crate) fn states(view: &UpgradeView) -> Vec<&str> {
     let mut states = Vec::from_iter(view.nodes.iter().map(|it| &*it.state));
     states.sort_unstable();
     states
