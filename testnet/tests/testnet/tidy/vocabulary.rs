@@ -87,6 +87,7 @@ pub(super) fn manual() -> Vec<PathBuf> {
     let docs = starling_testing::pages(&root().join("docs")).into_iter();
     let readmes = ARROWS.iter().map(|(dir, _)| *dir).chain(["."]);
     let all = docs.chain(readmes.map(|dir| root().join(dir).join("README.md")));
+    let all = all.chain([root().join("CHANGELOG.md")]);
     all.filter(|path| path.exists()).collect()
 }
 
