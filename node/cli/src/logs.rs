@@ -388,18 +388,13 @@ impl<'a> Reading<'a> {
             self.outcome.lost = true;
             self.printer.end_line(log.index, is_error)?;
             let stream = if is_error { "error" } else { "output" };
-            let where_from = if begins { "the first" } else { "the next" };
-            let task = format!("task {}.{}", self.job, log.index);
-            // A gap of unknown size counts as one byte.
-            output::note(&match missing {
-                1 => {
-                    format!("{task}: a part of its standard {stream} is missing: it was discarded")
-                }
-                _ => format!(
-                    "{task}: {where_from} {} of its standard {stream} are missing: they were discarded",
-                    output::count(missing, "byte")
-                ),
-            });
+            // A container runtime does not say how much it has discarded.
+            let extent = if begins { "the first" } else { "at least" };
+            let bytes = output::count(missing, "byte");
+            output::note(&format!(
+                "task {}.{}: {extent} {bytes} of its standard {stream} are missing: they were discarded",
+                self.job, log.index
+            ));
         }
         if length == 0 {
             return Ok(());

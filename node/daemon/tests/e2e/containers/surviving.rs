@@ -498,6 +498,6 @@ async fn output_that_the_runtime_discarded_while_the_daemon_was_down_is_reported
     let job = write_across_a_restart(&mut runtime, &mut world, "true", &meanwhile).await;
     let all = world.cli(0, &["logs", &job]).await;
     assert!(all.out.starts_with("before\n") && all.out.ends_with("0\nafter\n"));
-    assert!(all.err.contains("is missing"), "{}", all.err);
+    assert!(all.err.contains("are missing"), "{}", all.err);
     runtime.end(world).await;
 }
