@@ -8,6 +8,8 @@
 pub(crate) mod members;
 mod origin;
 pub(crate) mod proofs;
+#[cfg(test)]
+mod released;
 mod synthetic;
 pub(crate) mod trust;
 pub(crate) mod volumes;
