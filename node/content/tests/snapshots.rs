@@ -1,5 +1,5 @@
 //! Snapshots of changing directories, and archives from users.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -3,6 +3,7 @@
 
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
+#![warn(missing_docs)]
 
 mod cli;
 pub mod client;

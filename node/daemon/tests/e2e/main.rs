@@ -1,7 +1,7 @@
 //! End-to-end tests: real daemons on loopback, driven through the CLI and killed with real signals. Tests poll for a
 //! state with a deadline instead of sleeping for a fixed time.
 // The clock is for deadlines only.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod addresses;
 mod admission;

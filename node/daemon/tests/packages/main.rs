@@ -1,6 +1,6 @@
 //! Tests of the release packages, in Debian virtual machines with systemd and cgroup v2 that follow the manual's steps.
 //! `.ci/run` builds the packages and sets the environment variables.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod fleet;
 mod guest;

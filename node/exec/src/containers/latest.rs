@@ -44,7 +44,6 @@ pub struct Latest {
 
 /// The failure of a [`Lookup`].
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // The messages describe the variants.
 pub enum LookupError {
     #[error("the container runtime is unreachable")]
     NoRuntime,

@@ -48,7 +48,6 @@ const MAX_UDP_SOCKETS: usize = 256;
 
 /// The reason why a task cannot be isolated.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)]
 pub enum IsolationError {
     #[error("the daemon does not run as root")]
     NotRoot,
