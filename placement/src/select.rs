@@ -47,8 +47,6 @@ pub enum Exclusion {
     OtherStage,
     #[error("node has refused tasks although it reported free capacity")]
     Distrusted,
-    #[error("node's Starling version is too old")]
-    Outdated,
     #[error("worker may not have the job's secrets, because no granted label meets `{0}`")]
     Ungranted(Constraint),
     #[error("node cannot isolate the job's project")]

@@ -13,7 +13,7 @@ use starling_placement::NodeFacts;
 use starling_placement::plan::CachedNode;
 use starling_wire::jobs::JobMessage;
 use starling_wire::proofs::{JobFacts, JobProof};
-use starling_wire::{Message, NodeId, NodeStatic, Time, encode_frame};
+use starling_wire::{Message, NodeId, Time, encode_frame};
 
 use crate::config::Config;
 use crate::effect::{Effect, Effects, Event};
@@ -24,7 +24,6 @@ use crate::projects::Projects;
 use crate::proofs::Proofs;
 use crate::proofs::transport::frames;
 use crate::trust::Mode;
-use crate::versions::{knows_v8, knows_v10};
 use crate::volumes::Volumes;
 
 /// The shared state that a handler may access.
@@ -129,9 +128,8 @@ impl<V> Ctx<'_, V> {
 
     /// Whether a node is known to understand proofs.
     pub(crate) fn accepts_proofs(&self, node: &NodeId) -> bool {
-        let fixed = || self.gossip.member(node).and_then(|member| member.fixed);
         let is_locked = self.gossip.roster().mode() == Mode::Locked;
-        is_locked || !self.is_admin(node) || fixed().is_some_and(knows_v10)
+        is_locked || !self.is_admin(node) || self.has_record(node)
     }
 
     /// Sends a message once the earlier saves are durable.
@@ -157,15 +155,10 @@ impl<V> Ctx<'_, V> {
         self.gossip.state(node).is_some_and(MemberState::is_live)
     }
 
-    /// Up to `count` other live members that understand a message. Successive turns reach all of them.
-    pub(crate) fn members_in_turn(
-        &self,
-        knows: fn(&NodeStatic) -> bool,
-        count: usize,
-        turn: u32,
-    ) -> Vec<NodeId> {
+    /// Up to `count` other live members. Successive turns reach all of them.
+    pub(crate) fn members_in_turn(&self, count: usize, turn: u32) -> Vec<NodeId> {
         let members = self.gossip.members().filter(|member| {
-            member.node != self.me && member.state.is_live() && member.fixed.is_some_and(knows)
+            member.node != self.me && member.state.is_live() && member.fixed.is_some()
         });
         let mut nodes: Vec<NodeId> = members.map(|member| member.node).collect();
         let first = (turn as usize).wrapping_mul(count) % nodes.len().max(1);
@@ -189,10 +182,10 @@ impl<V> Ctx<'_, V> {
         self.now + timeout + self.gossip.longest_round_trip()
     }
 
-    /// Whether a node is known to understand the messages about sharing.
-    pub(crate) fn shares(&self, node: &NodeId) -> bool {
-        let fixed = || self.gossip.member(node).and_then(|member| member.fixed);
-        *node == self.me || fixed().is_some_and(knows_v8)
+    /// Whether the view has the whole record of a node.
+    pub(crate) fn has_record(&self, node: &NodeId) -> bool {
+        let member = self.gossip.member(node);
+        member.is_some_and(|member| member.fixed.is_some())
     }
 
     /// How long to search for a node that is not in the view before it counts as gone.

@@ -73,7 +73,7 @@ pub(crate) fn from_wire(demand: TaskDemand) -> Demand<'static> {
 
 /// Whether a message about this demand carries its terms. Default terms need none, and older nodes know none.
 pub(crate) fn sends_terms(demand: &Demand<'_>, to: &NodeId, ctx: &Ctx<'_>) -> bool {
-    demand.terms != Terms::default() && ctx.shares(to)
+    demand.terms != Terms::default() && ctx.has_record(to)
 }
 
 /// A demand from the fields that all frames and rows have in common.

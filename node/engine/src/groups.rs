@@ -19,8 +19,6 @@ use starling_wire::ids::rendezvous;
 use starling_wire::sharing::Preemptible;
 use starling_wire::{JobSpec, NodeId, Time};
 
-use crate::versions::{knows_v2, knows_v5};
-
 /// Up to this many members there is one group.
 pub(crate) const ONE_GROUP: usize = 64;
 /// How many scouts a node has.
@@ -76,17 +74,13 @@ impl FullScouts {
 pub(crate) struct Scouts(Vec<NodeId>);
 
 impl Scouts {
-    /// Excludes nodes whose version lacks the scout messages.
+    /// The scouts among the members that are alive, and whose records are complete.
     pub(crate) fn in_view(gossip: &Gossip) -> Self {
         if !gossip.has_all() && gossip.live_count() < MIN_SAMPLE {
             return Self(Vec::new());
         }
-        let one_group = is_one_group(gossip);
-        let knows = if one_group { knows_v2 } else { knows_v5 };
-        let is_able = |member: &Member<'_>| {
-            member.state == MemberState::Alive
-                && (member.node == gossip.me() || member.fixed.is_some_and(knows))
-        };
+        let is_able =
+            |member: &Member<'_>| member.state == MemberState::Alive && member.fixed.is_some();
         let able = gossip.members().filter(is_able);
         Self::among(able.map(|member| member.node), gossip.live_count())
     }

@@ -49,7 +49,6 @@ mod text;
 pub mod trust;
 #[doc(hidden)]
 pub mod upgrade;
-mod versions;
 mod volumes;
 
 pub use batch::{BatchCommand, OpenOffer};

@@ -11,7 +11,6 @@ use starling_wire::{JobSpec, Load, NodeId, NodeStatic, Time};
 use crate::effect::Save;
 use crate::saved::members::save_member;
 use crate::trust::could_run;
-use crate::versions::knows_v12;
 
 /// Time after its start in which a node finds the live members of a fully linked cluster.
 pub(crate) const DISCOVERY_TIME: Duration = Duration::from_secs(5);
@@ -251,7 +250,7 @@ impl Members {
         self.note_change();
         self.refresh(gossip, now, saves);
         for node in gossip.live() {
-            if let Some(row) = self.rows.get_mut(&node).filter(|it| knows_v12(&it.fixed)) {
+            if let Some(row) = self.rows.get_mut(&node) {
                 row.saw_shutdown = true;
                 saves.push(save_member(node, Some(row)));
             }

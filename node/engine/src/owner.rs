@@ -32,7 +32,7 @@ use jobs::Jobs;
 use leases::Leases;
 use liveness::Liveness;
 use reconciler::Reconciler;
-pub(crate) use reconciler::{declares, is_holder};
+pub(crate) use reconciler::is_holder;
 use replication::Replication;
 use scheduler::Scheduler;
 use scheduler::claim::Claimed;

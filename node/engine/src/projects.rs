@@ -17,7 +17,6 @@ use starling_wire::sharing::SharingMessage;
 use starling_wire::{NodeId, SpecError, Time, codec};
 
 use crate::table::{Row, Table};
-use crate::versions::knows_v8;
 
 /// Maximum number of entries.
 const MAX_PROJECTS: usize = 1_024;
@@ -183,7 +182,7 @@ impl Projects {
         let mut entry = self.get(name).cloned().unwrap_or_default();
         let able = gossip.members().filter(|member| {
             member.state == MemberState::Alive
-                && member.fixed.is_some_and(knows_v8)
+                && member.fixed.is_some()
                 && Some(member.node) != avoided
         });
         let key = checksum(name.as_bytes());
@@ -249,7 +248,6 @@ pub(crate) fn checksum(bytes: &[u8]) -> u64 {
 
 impl Row for ProjectEntry {
     type Key = String;
-    const SINCE: u32 = 8;
     const CAPACITY: usize = MAX_PROJECTS;
     const PER_MESSAGE: usize = 32;
 

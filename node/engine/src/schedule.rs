@@ -1,14 +1,7 @@
 //! The names and IDs of a schedule's runs.
 
 pub use starling_wire::schedule::Times;
-use starling_wire::{JobId, JobSpec, RunOf, Schedule};
-
-/// Whether a pattern has a step without a range, such as `0/5`. Nodes before protocol version 7 cannot parse that.
-pub(crate) fn has_open_step(schedule: &Schedule) -> bool {
-    let items = schedule.pattern.split([' ', ',']);
-    let mut steps = items.filter_map(|item| item.split_once('/'));
-    steps.any(|(range, _)| !range.contains(['*', '?', '-']))
-}
+use starling_wire::{JobId, JobSpec, RunOf};
 
 /// The name of a run: `NAME-DATE-TIME`, followed by `@NODE` if each node has its own run.
 pub(crate) fn run_name(schedule: &str, stamp: &str, host: Option<&str>) -> String {
@@ -79,6 +72,8 @@ pub(crate) fn run_id(run: &RunOf) -> JobId {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use starling_wire::Schedule;
+
     use super::*;
     use std::collections::BTreeSet;
 
@@ -90,12 +85,6 @@ mod tests {
             time_zone: time_zone.into(),
             ..Schedule::default()
         }
-    }
-
-    #[test]
-    fn a_step_without_a_range_is_open() {
-        assert!(has_open_step(&schedule("0 1,2/5 * * *", "UTC")));
-        assert!(!has_open_step(&schedule("*/5 0-12/2 1 * *", "UTC")));
     }
 
     #[test]

@@ -14,7 +14,6 @@ use starling_wire::sharing::{Preemptible, SharingMessage};
 use crate::context::{Ctx, as_cached_node};
 use crate::demand::Demand;
 use crate::groups::{ONE_GROUP, Scouts, is_one_group, view_is_partial};
-use crate::versions::{knows_v5, knows_v6};
 
 /// Number of candidates offered for a single task. The first may be full by the time it is claimed.
 const OFFERED: usize = 4;
@@ -53,11 +52,7 @@ pub(crate) fn redirect_if_full(node: NodeId, ctx: &mut Ctx<'_>) {
     if is_one_group(ctx.gossip) || !ctx.group.is_full_for(&node, ctx.now) {
         return;
     }
-    // The node may not be in the view. An older version drops a frame that it does not know.
-    let fixed = ctx.gossip.member(&node).and_then(|member| member.fixed);
-    if fixed.is_none_or(knows_v6) {
-        ctx.send(node, JobMessage::GroupFull);
-    }
+    ctx.send(node, JobMessage::GroupFull);
 }
 
 /// The nodes that this scout can offer.
@@ -68,12 +63,12 @@ pub(crate) fn places(ctx: &mut Ctx<'_>) -> BTreeSet<NodeId> {
     }
     let mut places: BTreeSet<NodeId> = ctx.group.members(ctx.now).collect();
     places.insert(ctx.me);
-    // Older versions report to and query other scouts, so their gossiped load has to be used.
+    // A node that is asked although it is no scout has no group, so it uses gossiped loads.
     let is_scout = Scouts::in_view(gossip).contains(&ctx.me);
     let sample = gossip
         .members_from(&NodeId(ctx.rng.random()))
         .take(ONE_GROUP);
-    let sample = sample.filter(|member| !is_scout || !member.fixed.is_some_and(knows_v5));
+    let sample = sample.filter(|member| !is_scout || member.fixed.is_none());
     places.extend(sample.map(|member| member.node));
     places
 }

@@ -180,8 +180,6 @@ pub enum Shortfall {
     Errors(u8),
     /// The length of the queue cannot be read.
     NoBacklog,
-    /// Requests pass through a node whose version ignores `by_name` and `routes`.
-    OlderNode,
 }
 
 impl Shortfall {
@@ -197,7 +195,6 @@ impl Shortfall {
             Self::Quota => "at the project's quota".to_owned(),
             Self::NotCpuBound => "more CPU does not help".to_owned(),
             Self::NoReports => "a task or an ingress does not report".to_owned(),
-            Self::OlderNode => "an older node ignores `by_name` and `routes`".to_owned(),
             Self::NoProgress => "progress is unknown".to_owned(),
             Self::NoBacklog => "the backlog cannot be read".to_owned(),
             Self::Errors(percent) => format!("{percent}% of the responses are server errors"),
@@ -220,7 +217,6 @@ impl Shortfall {
             Self::NoBacklog => {
                 "check `target.service`; the job's decisions in `starling why` contain the error"
             }
-            Self::OlderNode => "upgrade the nodes that run an ingress or a client of the service",
             Self::NoReports => "check `starling nodes`, and that a node runs an ingress",
             Self::NoProgress => {
                 "write progress to $STARLING_PROGRESS or set `progress.metric`; `finish` also needs `progress.total` or `progress.file`"

@@ -14,8 +14,6 @@ use crate::context::Ctx;
 
 pub(crate) trait Row: Clone + PartialEq + Serialize {
     type Key: Ord + std::fmt::Debug;
-    /// The protocol version that introduced the table.
-    const SINCE: u32;
     /// Rows with new keys are refused beyond this number.
     const CAPACITY: usize;
     /// Maximum number of rows in one message.
@@ -84,7 +82,7 @@ impl<R: Row> Table<R> {
 impl Ctx<'_> {
     /// Pushes changed rows, which came `from` a peer or from this node.
     pub(crate) fn push_rows<R: Row>(&mut self, rows: &[R], from: Option<NodeId>) {
-        let mut peers = gossip_targets(self.gossip, from, R::SINCE);
+        let mut peers = gossip_targets(self.gossip, from);
         peers.retain(|peer| !R::IS_CONFIDENTIAL || self.is_admin(peer));
         if from.is_some() && peers.len() > R::FANOUT {
             peers = peers.into_iter().sample(self.rng, R::FANOUT);
@@ -103,7 +101,7 @@ impl Ctx<'_> {
 
 /// The peers to which an entry received `from` a node is forwarded. None in a fully linked cluster, where the
 /// sender reaches all of them.
-pub(crate) fn gossip_targets(gossip: &Gossip, from: Option<NodeId>, since: u32) -> Vec<NodeId> {
+pub(crate) fn gossip_targets(gossip: &Gossip, from: Option<NodeId>) -> Vec<NodeId> {
     let me = gossip.me();
     let members = gossip.members();
     let others = members.filter(|member| member.node != me && Some(member.node) != from);
@@ -115,7 +113,7 @@ pub(crate) fn gossip_targets(gossip: &Gossip, from: Option<NodeId>, since: u32) 
     }
     let peers = others
         .iter()
-        .filter(|member| member.linked && member.fixed.is_some_and(|it| it.protocol >= since));
+        .filter(|member| member.linked && member.fixed.is_some());
     peers.map(|member| member.node).collect()
 }
 

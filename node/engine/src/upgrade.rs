@@ -6,7 +6,6 @@ use starling_wire::trust::EntryHash;
 use starling_wire::{NodeId, labels};
 
 use crate::members::Members;
-use crate::versions::knows_v16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum State {
@@ -65,17 +64,12 @@ pub(crate) fn participants(
     let all = members.all(gossip).map(|member| {
         let label = member.fixed.and_then(|it| it.labels.get(labels::UPGRADE));
         let state = labels.iter().find(|it| Some(&it.0) == label).map(|it| it.1);
-        let is_older = member.fixed.is_some_and(|it| !knows_v16(it));
         Participant {
             is_admin: gossip.roster().is_admin(&member.node),
             node: member.node,
             is_live: member.state.is_live(),
             has_left: member.state == MemberState::Left,
-            state: if is_older {
-                State::Skipped
-            } else {
-                state.unwrap_or_default()
-            },
+            state: state.unwrap_or_default(),
         }
     });
     let mut all = Vec::from_iter(all);

@@ -433,7 +433,6 @@ impl Volumes {
 
 impl Row for VolumeHome {
     type Key = String;
-    const SINCE: u32 = 2;
     const CAPACITY: usize = MAX_VOLUMES;
     const PER_MESSAGE: usize = MAX_HOMES;
 

@@ -15,8 +15,6 @@ use super::Observations;
 use super::aggregate::{Cell, Report, add_report, total};
 use super::summary::{MAX_AGE, decay, measured_at, median, reporter_weight};
 
-/// The first protocol version whose aggregators keep pair cells apart from other totals.
-pub(super) const PAIRS_PROTOCOL: u32 = 10;
 /// Maximum number of columns that an aggregator keeps per class.
 const MAX_COLUMNS: usize = 2 * MAX_PAIRS;
 /// How long an aggregator keeps a failure. The pair is then tried again.

@@ -10,7 +10,6 @@ use starling_types::gossip::{GossipMessage, MAX_TALLIES};
 use starling_types::ids::rendezvous;
 use starling_types::{NodeId, SignedObservation, Tally, Time};
 
-use super::pairs::PAIRS_PROTOCOL;
 use crate::{Gossip, Output};
 
 /// Number of aggregators per class. Two can outvote a faulty third.
@@ -72,7 +71,7 @@ impl Gossip {
     /// Whether a node aggregates pair cells. An older one would let them displace other totals.
     fn aggregates_pairs(&self, node: &NodeId) -> bool {
         let fixed = self.member(node).and_then(|member| member.fixed);
-        *node == self.me || fixed.is_some_and(|fixed| fixed.protocol >= PAIRS_PROTOCOL)
+        *node == self.me || fixed.is_some()
     }
 
     /// Sends the due measurements to their aggregators. Returns false if the budget is exhausted.

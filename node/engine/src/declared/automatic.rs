@@ -10,7 +10,6 @@ use starling_wire::{ImageId, JobSpec, NodeId, ResolvedImage, Time};
 
 use super::{Apply, Declarations, Key, Progress, Provenance, name_of};
 use crate::table::short_hash;
-use crate::versions::knows_v16;
 
 /// Maximum delay of a scheduled pull, in seconds.
 const MAX_PULL_DELAY: u64 = 3_600;
@@ -50,7 +49,7 @@ impl Declarations {
         let admins = gossip
             .members()
             .filter(|it| it.state.is_live() && gossip.roster().is_admin(&it.node));
-        let able = admins.filter_map(|it| Some((it.node, it.fixed.filter(|it| knows_v16(it))?)));
+        let able = admins.filter_map(|admin| Some((admin.node, admin.fixed?)));
         let rank = |node: &NodeId| short_hash(&[&node.0, project.as_bytes()].concat());
         let first = able.max_by_key(|(node, fixed)| {
             (

@@ -42,7 +42,7 @@ impl Declarations {
     }
 
     pub fn should_run(&self, service: &Service) -> bool {
-        // An older node stops a job without writing a register.
+        // Stored rows can describe a job that 0.3.0 stopped without writing a register.
         let is_stopped = service
             .current
             .as_ref()

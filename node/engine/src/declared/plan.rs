@@ -57,7 +57,7 @@ pub(crate) fn plan(service: &Service, goal: &Goal, current: &Job, update: Option
         (Transition::Retarget, _) => return Action::Retarget,
         (Transition::Keep, _) => {}
     }
-    // An older node scales a job without writing a register.
+    // Stored rows can describe a job that 0.3.0 scaled without writing a register.
     if !is_service(&newest.spec) || service.count.stamp.node.is_none() {
         return Action::Keep;
     }

@@ -28,7 +28,6 @@ pub(crate) enum Key {
 
 impl Row for Entry {
     type Key = Key;
-    const SINCE: u32 = 11;
     const CAPACITY: usize = 1 << 17;
     const PER_MESSAGE: usize = 256;
     const FANOUT: usize = 4;

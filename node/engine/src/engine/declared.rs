@@ -13,8 +13,6 @@ use crate::context::context;
 use crate::declared::{Change, Check, Declarations};
 use crate::effect::{CommandError, Effect, Effects, Reply};
 use crate::input::RequestId;
-use crate::owner::declares;
-use crate::versions::knows_v11;
 
 /// An input that the released [`Input`](crate::Input) cannot express.
 #[doc(hidden)]
@@ -102,9 +100,9 @@ impl Engine {
         self.owner.declarations()
     }
 
-    /// Whether this node accepts [`Change::Apply`]: it is an admin, and knows of no member before protocol 11.
+    /// Whether this node accepts [`Change::Apply`], which only an admin does.
     pub fn declares(&self) -> bool {
-        declares(&self.gossip)
+        self.roster().is_admin(&self.gossip.me())
     }
 
     /// The jobs whose images, files and secrets the driver should be fetching. There are none unless the node has the
@@ -133,7 +131,7 @@ impl Engine {
 
     /// Asks about orphans once per audit interval. Gossip causes enough ticks, so this needs no deadline.
     pub(super) fn check_orphans(&mut self, now: Time, fx: &mut Effects) {
-        if now < self.next_orphan_check || !knows_v11(self.gossip.my_fixed()) {
+        if now < self.next_orphan_check {
             return;
         }
         self.next_orphan_check = now + self.config.audit;

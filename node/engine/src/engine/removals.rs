@@ -194,7 +194,6 @@ impl Engine {
 
 impl Row for Removal {
     type Key = NodeId;
-    const SINCE: u32 = 9;
     const CAPACITY: usize = MAX_REMOVALS + 1;
     const PER_MESSAGE: usize = MAX_REMOVALS;
 

@@ -5,18 +5,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::seq::IteratorRandom;
-use starling_wire::declared::{DeclaredMessage, Entry};
+use starling_wire::declared::DeclaredMessage;
 use starling_wire::jobs::JobMessage;
-use starling_wire::removals::{Removal, RemovalMessage};
-use starling_wire::sharing::{ProjectEntry, SharingMessage};
+use starling_wire::removals::RemovalMessage;
+use starling_wire::sharing::SharingMessage;
 use starling_wire::trust::TrustMessage;
-use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
+use starling_wire::{NodeId, Time};
 
 use super::Engine;
 use crate::context::context;
 use crate::effect::Effects;
 use crate::owner::is_holder;
-use crate::table::Row;
 
 /// Interval at which the tables are compared with those of a random peer.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
@@ -44,22 +43,11 @@ impl Kind {
         Self::Removals,
         Self::Declarations,
     ];
-
-    pub(super) const fn since(self) -> u32 {
-        match self {
-            Self::Homes => VolumeHome::SINCE,
-            Self::Copies => VolumeCopy::SINCE,
-            Self::Projects => ProjectEntry::SINCE,
-            Self::Removals => Removal::SINCE,
-            Self::Declarations => Entry::SINCE,
-            Self::Log => 10,
-        }
-    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Comparisons {
-    /// Linked peers that get the checksums as soon as their version is known.
+    /// Linked peers that get the checksums as soon as their record is known.
     pub(super) new_peers: BTreeSet<NodeId>,
     /// `None` while all tables of an unmetered node are empty.
     pub(super) next: Option<Time>,
@@ -100,12 +88,13 @@ impl Engine {
             return;
         }
         let (gossip, state) = (&self.gossip, &mut self.comparisons);
-        let protocol = |peer: &NodeId| Some(gossip.member(peer)?.fixed?.protocol);
+        let has_record = |peer: &NodeId| {
+            gossip
+                .member(peer)
+                .is_some_and(|member| member.fixed.is_some())
+        };
         state.new_peers.retain(|peer| gossip.is_linked(peer));
-        let mut peers: Vec<NodeId> = state
-            .new_peers
-            .extract_if(.., |peer| protocol(peer).is_some())
-            .collect();
+        let mut peers: Vec<NodeId> = state.new_peers.extract_if(.., has_record).collect();
         if *state.next.get_or_insert(now + COMPARE_INTERVAL) <= now {
             (state.next, state.rounds) = (
                 Some(now + COMPARE_INTERVAL),
@@ -133,17 +122,14 @@ impl Engine {
                 peers.extend(admins.choose(&mut self.rng));
             }
         }
-        for (peer, protocol) in peers
-            .iter()
-            .filter_map(|peer| Some((*peer, protocol(peer)?)))
-            .collect::<Vec<_>>()
-        {
+        peers.retain(has_record);
+        for peer in peers {
             for kind in Kind::ALL {
                 let is_shared = !matches!(kind, Kind::Declarations)
                     || [peer, self.gossip.me()]
                         .iter()
                         .all(|it| is_holder(it, &self.gossip));
-                if is_shared && kind.since() <= protocol && (asks_for_all || self.has_rows(kind)) {
+                if is_shared && (asks_for_all || self.has_rows(kind)) {
                     let message = self.checksum(kind, false);
                     self.split(now, fx).2.send(peer, message);
                 }

@@ -16,7 +16,6 @@ use starling_wire::trust::{Action, EntryHash, InviteProof, NodeRole, SignedEntry
 use starling_wire::{Message, NodeId, Time, encode_frame};
 
 use super::Engine;
-use super::tables::Kind;
 use crate::effect::{Effect, Effects};
 use crate::saved::{self, Saved, SavedError};
 use crate::table::gossip_targets;
@@ -257,7 +256,7 @@ impl Engine {
     fn spread_entries(&mut self, stored: usize, from: Option<NodeId>, fx: &mut Effects) {
         let (log, before) = (&self.trust.log, self.gossip.roster());
         let roster = log.roster();
-        let mut peers = gossip_targets(&self.gossip, None, Kind::Log.since());
+        let mut peers = gossip_targets(&self.gossip, None);
         // A node that stops its tasks when it is expelled leaves no duplicates behind.
         for peer in &peers {
             let expulsion = roster.expelled().get(peer);

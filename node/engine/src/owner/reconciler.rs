@@ -11,7 +11,7 @@ mod sync;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use starling_gossip::{Gossip, MemberState};
+use starling_gossip::Gossip;
 use starling_wire::declared::{Entry, Name};
 use starling_wire::trust::NodeRole;
 use starling_wire::{JobId, JobSpec, NodeId, Time};
@@ -22,7 +22,6 @@ use crate::context::Ctx;
 use crate::declared::{Declarations, Key, name_of};
 use crate::input::RequestId;
 use crate::job::Job;
-use crate::versions::knows_v11;
 pub(super) use orders::scale_version;
 use sync::PendingCommand;
 
@@ -175,11 +174,7 @@ impl Reconciler {
 
 /// Whether a node is known to store the table.
 pub(crate) fn is_holder(node: &NodeId, gossip: &Gossip) -> bool {
-    gossip.roster().is_admin(node)
-        && gossip
-            .member(node)
-            .and_then(|it| it.fixed)
-            .is_some_and(knows_v11)
+    gossip.roster().is_admin(node) && gossip.member(node).and_then(|it| it.fixed).is_some()
 }
 
 /// The other live nodes that store the table.
@@ -187,14 +182,6 @@ fn other_holders(gossip: &Gossip) -> impl Iterator<Item = NodeId> {
     gossip
         .live()
         .filter(|node| *node != gossip.me() && is_holder(node, gossip) && gossip.has_route(node))
-}
-
-/// Whether this node declares new services. An older member could not own them.
-pub(crate) fn declares(gossip: &Gossip) -> bool {
-    is_holder(&gossip.me(), gossip)
-        && gossip
-            .members()
-            .all(|it| it.state == MemberState::Left || it.fixed.is_none_or(knows_v11))
 }
 
 impl Owner {

@@ -27,7 +27,6 @@ use super::workloads::updates::has_quorum;
 use crate::context::Ctx;
 use crate::job::{Job, TaskState};
 use crate::sizing::estimate::SizeMeasurement;
-use crate::versions::knows_v9;
 use meters::Meters;
 use record::Record;
 use service::Scaler;
@@ -89,10 +88,9 @@ impl Supervision {
             .gossip
             .members()
             .filter(|member| needs_traffic && member.state.is_live());
-        // An older node may run an ingress that counts nothing, and cannot wake a service.
         let is_heard = |node: &NodeId, fixed: &starling_wire::NodeStatic| {
             let is_ingress = job.spec.is_published() && fixed.labels.contains_key(labels::INGRESS);
-            knows_v9(fixed) && (!is_ingress || sources.contains(node))
+            !is_ingress || sources.contains(node)
         };
         has_quorum(job, ctx)
             && running.all(|(index, task)| {
@@ -113,7 +111,7 @@ impl Supervision {
         self.explains_at = are_missing.then_some(due);
         if are_missing && due <= now {
             self.explains_at = Some(now + Duration::from_secs(3_600));
-            let text = "keeps its capacity: a node does not report, is unreachable or runs an older version";
+            let text = "keeps its capacity: a node does not report or is unreachable";
             self.record.add_decision(now, text.to_owned());
         }
     }

@@ -138,8 +138,6 @@ pub(crate) struct Promotion {
     pub(crate) cause: Cause,
     /// Whether the data of each volume was invalid before unpacking began; none until then.
     pub(crate) was_invalid: Option<Vec<bool>>,
-    /// Whether it is completed even if the lost home returns.
-    pub(crate) is_committed: bool,
     /// Since when it is unpacked, and waits for the final vote.
     pub(crate) unpacked: Option<Time>,
 }
@@ -150,7 +148,6 @@ impl Promotion {
             copies,
             cause,
             was_invalid: None,
-            is_committed: false,
             unpacked: None,
         }
     }
@@ -320,7 +317,6 @@ fn still_counts(copy: &VolumeCopy, home: &VolumeHome) -> bool {
 
 impl Row for VolumeCopy {
     type Key = (String, NodeId);
-    const SINCE: u32 = 4;
     const CAPACITY: usize = 16_384;
     const PER_MESSAGE: usize = MAX_COPIES_PER_MESSAGE;
     // Each copy changes a row, so a flood would cost a frame on every link each time.

@@ -12,7 +12,6 @@ use super::groups::Group;
 use crate::context::as_cached_node;
 use crate::demand::least_need_of;
 use crate::trust::could_run;
-use crate::versions::{knows_v4, knows_v7};
 
 /// The eligible nodes among `members`, in tiers.
 pub(crate) fn tiers<'a>(
@@ -25,9 +24,8 @@ pub(crate) fn tiers<'a>(
     let zone = gossip.my_fixed().labels.get("zone");
     let entries = members.filter_map(|member| {
         let (fixed, has_data) = (member.fixed?, has_copy(&member.node));
-        let fault = fixed.storage_fault.as_ref().map(|_| Exclusion::Storage);
         let standing = Standing {
-            obstacle: (!knows_v4(fixed)).then_some(Exclusion::Outdated).or(fault),
+            obstacle: fixed.storage_fault.as_ref().map(|_| Exclusion::Storage),
             has_data,
             is_metered: is_metered(fixed),
             replicas: zone
@@ -84,11 +82,6 @@ pub(crate) fn homes(group: &Group, gossip: &Gossip) -> Vec<NodeId> {
     tiers.into_iter().next().unwrap_or_default()
 }
 
-pub(super) fn is_v7(node: &NodeId, gossip: &Gossip) -> bool {
-    let fixed = gossip.member(node).and_then(|member| member.fixed);
-    fixed.is_some_and(knows_v7)
-}
-
 impl Volumes {
     /// The one node that is to take all lost volumes of a job. None if one of them has no reachable copy, or if no
     /// node could run the job.
@@ -109,10 +102,13 @@ impl Volumes {
                 (*count, *taken) = (*count + 1, copy.taken.min(*taken));
             }
         }
-        // Since version 7 a node fetches the copies that it lacks.
+        // A node fetches the copies that it lacks.
         let can_take = |node: &NodeId| {
             let has_all = holders.get(node).is_some_and(|(n, _)| *n == lost.len());
-            is_live(node) && (has_all || is_v7(node, gossip))
+            let has_record = gossip
+                .member(node)
+                .is_some_and(|member| member.fixed.is_some());
+            is_live(node) && (has_all || has_record)
         };
         // If some volumes of the job are promoted already, the others follow them.
         let mut homes = spec.binding_volumes().filter_map(|n| self.home(n));

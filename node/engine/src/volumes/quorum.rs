@@ -13,7 +13,6 @@ use starling_wire::quorum::Panel;
 use starling_wire::{Load, NodeId, Time, VolumeHome};
 
 use crate::members::{Members, counts};
-use crate::versions::knows_v12;
 
 /// Up to this number of members, all of them vote.
 const MAX_FULL_VOTE: usize = 64;
@@ -62,9 +61,7 @@ impl<'a> Voters<'a> {
             .others
             .iter()
             .filter(|it| it.state != MemberState::Left);
-        let agreeing = present
-            .clone()
-            .filter(|it| self.is_implied(it) || agrees(it));
+        let agreeing = present.clone().filter(|member| agrees(member));
         2 * agreeing.count() >= present.count()
     }
 
@@ -85,24 +82,16 @@ impl<'a> Voters<'a> {
         self.others.iter().filter(|it| it.state.is_live()).count()
     }
 
-    /// Whether a member cannot be asked, because it or this node is of an older version. It agrees while it is live.
-    pub(crate) fn is_implied(&self, member: &Member<'_>) -> bool {
-        member.state.is_live()
-            && (!knows_v12(self.gossip.my_fixed()) || member.fixed.is_some_and(|it| !knows_v12(it)))
-    }
-
-    pub(crate) fn can_ask(&self, member: &Member<'_>) -> bool {
-        member.state.is_live() && member.fixed.is_some() && !self.is_implied(member)
+    pub(crate) const fn can_ask(member: &Member<'_>) -> bool {
+        member.state.is_live() && member.fixed.is_some()
     }
 
     /// The start of the home's lease. A member that has shut down does not vote until it has reached the home again.
     /// Half of the members suffice.
     pub(crate) fn lease_start(&self, answers: &BTreeMap<NodeId, Time>, now: Time) -> Option<Time> {
-        let granted = |it: &Member<'_>| match it.state == MemberState::Left
-            || (it.state == MemberState::Alive && self.is_implied(it))
-        {
-            true => Some(now),
-            false => answers.get(&it.node).copied(),
+        let granted = |member: &Member<'_>| match member.state {
+            MemberState::Left => Some(now),
+            _ => answers.get(&member.node).copied(),
         };
         let mut times: Vec<_> = self.others.iter().map(granted).collect();
         times.sort_unstable();
@@ -112,13 +101,7 @@ impl<'a> Voters<'a> {
 
     /// Whether a majority has answered requests that were sent at `since` or later.
     pub(crate) fn have_voted(&self, votes: &BTreeMap<NodeId, Time>, since: Time) -> bool {
-        let agrees = |it: &&Member<'_>| {
-            // A member on a slow link counts as live long after a partition has begun.
-            let is_heard =
-                it.linked || it.node == self.gossip.me() || !self.gossip.is_metered(&it.node);
-            (self.is_implied(it) && it.state == MemberState::Alive && is_heard)
-                || votes.get(&it.node).is_some_and(|at| *at >= since)
-        };
+        let agrees = |member: &&Member<'_>| votes.get(&member.node).is_some_and(|at| *at >= since);
         self.is_pair() || self.others.iter().filter(agrees).count() >= self.majority()
     }
 }

@@ -20,8 +20,6 @@ const DELIVERY_TIME: Duration = Duration::from_secs(10);
 const NAMES_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of names in an entry. Each has at most 256 bytes.
 const MAX_NAMES: usize = 8;
-/// The first protocol version that records names.
-const NAMES_PROTOCOL: u32 = 14;
 
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
@@ -99,14 +97,14 @@ impl Engine {
         self.log_changed(stored, None, now, fx);
     }
 
-    /// Whether this node has the lowest ID of the live admins that record names. If all did, they would fill the log.
+    /// Whether this node has the lowest ID of the live admins. If all recorded names, they would fill the log.
     fn is_recorder(&self) -> bool {
         let gossip = &self.gossip;
         let lower = gossip
             .members()
             .filter(|it| it.node < gossip.me() && it.state.is_live());
         let mut admins = lower.filter(|it| self.roster().is_admin(&it.node));
-        !admins.any(|it| it.fixed.is_some_and(|it| it.protocol >= NAMES_PROTOCOL))
+        !admins.any(|admin| admin.fixed.is_some())
     }
 
     fn end_deliveries(&mut self, now: Time, fx: &mut Effects) {

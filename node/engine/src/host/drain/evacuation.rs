@@ -15,7 +15,6 @@ use crate::demand::need_of;
 use crate::host::Host;
 use crate::host::placements::{Allocation, Stage};
 use crate::replicas::{DRAIN_PERIOD, destinations, is_service, takes_connections};
-use crate::versions::knows_v7;
 
 /// Interval at which an evacuation is advanced and its requests are repeated.
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
@@ -163,7 +162,7 @@ impl Host {
         }
         let owner = ctx.gossip.member(&held.owner());
         let owner = owner.filter(|owner| owner.state.is_live());
-        if held.owner() == ctx.me || owner.and_then(|owner| owner.fixed).is_some_and(knows_v7) {
+        if held.owner() == ctx.me || owner.and_then(|owner| owner.fixed).is_some() {
             Action::Move
         } else {
             Action::Keep

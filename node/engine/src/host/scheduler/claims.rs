@@ -21,7 +21,6 @@ use crate::host::placements::{Allocation, Stage};
 use crate::invariant::invariant;
 use crate::saved::{self, AllocationRow};
 use crate::trust::obstacle;
-use crate::versions::{knows_v2, knows_v7};
 
 /// Tolerated loss against the owner's prediction, for a task and its neighbours together, as a fraction of a task's
 /// best speed.
@@ -358,14 +357,14 @@ fn first_stage(spec: &JobSpec) -> Stage {
 
 /// Sends an owner the home of a volume that is on another node, or the reason why a local one is unavailable.
 fn explain_volume_refusal(owner: NodeId, spec: &JobSpec, ctx: &mut Ctx<'_>) {
-    let fixed = ctx.gossip.member(&owner).and_then(|member| member.fixed);
+    if !ctx.has_record(&owner) {
+        return;
+    }
     if let Some(home) = ctx.volumes.elsewhere(spec, ctx.me) {
-        if fixed.is_some_and(knows_v2) && ctx.volumes.confirmed(&home.volume) == Some(home) {
+        if ctx.volumes.confirmed(&home.volume) == Some(home) {
             ctx.send(owner, JobMessage::Volumes(vec![home.clone()]));
         }
-    } else if let Some((volume, reason)) = ctx.volumes.unavailable_for(spec)
-        && fixed.is_some_and(knows_v7)
-    {
+    } else if let Some((volume, reason)) = ctx.volumes.unavailable_for(spec) {
         let volume = volume.to_owned();
         ctx.send(owner, JobMessage::VolumeUnavailable { volume, reason });
     }

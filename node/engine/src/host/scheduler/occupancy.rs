@@ -10,7 +10,6 @@ use starling_wire::{NodeId, Time};
 use crate::context::Ctx;
 use crate::groups::{OLD_REPEAT_INTERVAL, REPEAT_INTERVAL, Scouts, is_one_group};
 use crate::host::Host;
-use crate::versions::{knows_v5, knows_v10};
 
 /// Changes within this interval are sent in one message.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
@@ -93,11 +92,10 @@ impl ScoutSet {
             .into_iter()
             .zip(<[u8; 4]>::from(pressure));
         let has_fallen = both.any(|(sent, now)| sent.saturating_sub(now) > PRESSURE_DROP);
-        let is_current = |node| ctx.gossip.member(&node)?.fixed.map(knows_v10);
         (!is_one_group(ctx.gossip) && !self.scouts.is_empty()).then(|| {
             if has_fallen {
                 ctx.now
-            } else if self.scouts().all(|node| is_current(node) == Some(true)) {
+            } else if self.scouts().all(|node| ctx.has_record(&node)) {
                 self.last_broadcast + REPEAT_INTERVAL
             } else {
                 self.last_broadcast + OLD_REPEAT_INTERVAL
@@ -120,9 +118,8 @@ impl ScoutSet {
             .scouts
             .extract_if(.., |scout| !chosen.contains(&scout.node))
         {
-            let fixed = ctx.gossip.member(&node).and_then(|member| member.fixed);
             // Also with a single group: the cluster may outgrow it, and the scout would then offer stale data.
-            if ctx.is_alive(&node) && fixed.is_some_and(knows_v5) {
+            if ctx.is_alive(&node) && ctx.has_record(&node) {
                 ctx.send(node, JobMessage::LeaveGroup);
             }
         }
@@ -179,7 +176,7 @@ impl Host {
         for scout in scouts.filter(|scout| is_due(scout)) {
             scout.last_sent = now;
             scout.dialled = (!ctx.gossip.is_linked(&scout.node)).then_some(ctx.now);
-            let message = match !tasks.is_empty() && ctx.shares(&scout.node) {
+            let message = match !tasks.is_empty() && ctx.has_record(&scout.node) {
                 true => SharingMessage::Occupied(load, tasks.clone()).into(),
                 false => JobMessage::Occupied(load),
             };

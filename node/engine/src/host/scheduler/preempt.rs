@@ -234,7 +234,7 @@ impl Host {
         for (owner, tasks) in by_owner {
             for chunk in tasks
                 .chunks(MAX_TASKS)
-                .filter(|_| ctx.shares(&owner))
+                .filter(|_| ctx.has_record(&owner))
                 .collect::<Vec<_>>()
             {
                 ctx.send(
@@ -273,7 +273,7 @@ impl Host {
         let ahead = holds.ahead_of_preemption(Priority::Batch);
         let choices = groups
             .into_iter()
-            .filter(|(owner, _)| ctx.shares(owner))
+            .filter(|(owner, _)| ctx.has_record(owner))
             .filter_map(|group| {
                 let is_victim =
                     |task: &TaskId, held: &Allocation| group_of(task, held) == Some(group);

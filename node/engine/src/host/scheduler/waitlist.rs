@@ -43,7 +43,7 @@ impl Host {
             self.scheduler
                 .bids
                 .lowest_rival(&terms, ctx.now)
-                .filter(|_| !ctx.shares(&owner))
+                .filter(|_| !ctx.has_record(&owner))
         };
         if let Some(share) = share.or_else(tie) {
             self.scheduler
@@ -79,7 +79,7 @@ impl Host {
             .chain([owner])
             .collect::<BTreeSet<_>>()
         {
-            if self.scheduler.bids.take_notice(owner, ctx.now) && ctx.shares(&owner) {
+            if self.scheduler.bids.take_notice(owner, ctx.now) && ctx.has_record(&owner) {
                 ctx.send(owner, SharingMessage::Contested.into());
             }
         }
@@ -161,7 +161,7 @@ impl Host {
     fn can_hold(&self, waiter: &Entry, ctx: &Ctx<'_>) -> bool {
         waiter.demand.terms.priority > Priority::BestEffort
             && !self.scheduler.holds.is_full()
-            && ctx.shares(&waiter.owner)
+            && ctx.has_record(&waiter.owner)
             && self.possible(&waiter.demand, ctx) > 0
     }
 
@@ -236,7 +236,7 @@ impl Host {
         else {
             return;
         };
-        if !ctx.shares(&waiter.owner) {
+        if !ctx.has_record(&waiter.owner) {
             self.send_offer(&waiter, 1, None, ctx);
             let offer = Offer::new(
                 waiter.demand,

@@ -9,7 +9,6 @@ use starling_wire::{NodeId, Time};
 
 use crate::context::Ctx;
 use crate::host::Host;
-use crate::versions::knows_v9;
 
 /// Interval at which unchanged counts are repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
@@ -30,12 +29,6 @@ impl Host {
                 by_host.entry(host).or_default().push(traffic);
             }
         }
-        by_host.retain(|host, _| {
-            ctx.gossip
-                .member(host)
-                .and_then(|it| it.fixed)
-                .is_none_or(knows_v9)
-        });
         for (host, all) in by_host {
             for part in all.chunks(MAX_TASKS / 4) {
                 ctx.send(host, SizingMessage::Traffic(part.to_vec()).into());

@@ -145,7 +145,7 @@ impl Owner {
                 ctx.fx.saves.push(saved::forget_grant(task).lazy());
                 continue;
             };
-            // Nodes before protocol 11 have kept the rows of all versions.
+            // A data directory of 0.3.0 has the rows of all versions.
             let rank = |job: &Job| {
                 (
                     job.state == JobState::Active && !job.is_rolled_back(),

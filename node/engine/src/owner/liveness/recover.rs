@@ -12,7 +12,6 @@ use crate::job::{Job, Role, TaskState};
 use crate::owner::Owner;
 use crate::owner::replication::retention::retained_until;
 use crate::owner::timers::Timer;
-use crate::versions::knows_v10;
 
 impl Owner {
     /// Restores the jobs that this node owned before a restart. Tasks stay placed until their host denies them or is
@@ -168,11 +167,10 @@ impl Owner {
             .schedule_audit(ctx.now + ctx.config.audit, &mut self.timers);
     }
 
-    /// The digest of the placements on a node. `None` if the node needs a full audit: it is of an older version, it is a
+    /// The digest of the placements on a node. `None` if the node needs a full audit: its record is unknown, it is a
     /// worker whose proofs audits renew, or a placement is not known to be running.
     fn digest(&self, node: NodeId, ctx: &Ctx<'_>) -> Option<u64> {
-        let fixed = ctx.gossip.member(&node)?.fixed?;
-        if !knows_v10(fixed) || !ctx.is_admin(&node) {
+        if !ctx.has_record(&node) || !ctx.is_admin(&node) {
             return None;
         }
         let mut placements = self.scheduler.placements().at(&node);

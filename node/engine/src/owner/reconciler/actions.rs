@@ -22,7 +22,6 @@ use crate::owner::workloads::updates::{SUPERSEDED, emit_job_event};
 use crate::replicas::is_service;
 use crate::sizing::SizingCommand;
 use crate::text;
-use crate::versions::knows_v11;
 
 /// Maximum time for which `down` lets a service wait for those that depend on it. They may form a cycle.
 const DEPENDENTS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -120,12 +119,7 @@ impl Owner {
             }
             _ if job.state.is_over() => Next::Later,
             _ if actor != ctx.me => {
-                let is_worker = !ctx.is_admin(&actor)
-                    && ctx
-                        .gossip
-                        .member(&actor)
-                        .and_then(|it| it.fixed)
-                        .is_some_and(knows_v11);
+                let is_worker = !ctx.is_admin(&actor) && ctx.has_record(&actor);
                 if is_worker && (action != Action::Keep || self.declarations().is_changing(name)) {
                     ctx.send(actor, DeclaredMessage::HandOver(id).into());
                 }

@@ -8,7 +8,7 @@ use starling_wire::job::Partition;
 use starling_wire::{JobId, JobSpec, SpecError, Time};
 
 use super::actions::{binds_grantors, has_lost_grantors};
-use super::{Pass, declares, is_holder};
+use super::{Pass, is_holder};
 use crate::batch::BatchCommand;
 use crate::context::Ctx;
 use crate::declared::plan::requested_count;
@@ -94,17 +94,6 @@ impl Owner {
             }
             Change::Follow(project, repository) => {
                 check_storage(ctx)?;
-                let members = ctx
-                    .gossip
-                    .members()
-                    .filter(|it| it.state != starling_gossip::MemberState::Left);
-                let mut older = members
-                    .filter_map(|it| it.fixed)
-                    .filter(|it| !crate::versions::knows_v16(it));
-                if let Some(node) = older.next().filter(|_| repository.is_some()) {
-                    let problem = format!("the node {} runs a version without `follow`", node.name);
-                    Err(SpecError::new("project", problem, "upgrade or remove it"))?;
-                }
                 let mut writer = self.writer(&project, ctx);
                 writer.follow(project, repository)?;
                 self.write_rows(writer.rows, ctx)
@@ -152,13 +141,6 @@ impl Owner {
         ctx: &Ctx<'_>,
     ) -> Result<(), CommandError> {
         check_storage(ctx)?;
-        if !declares(ctx.gossip) {
-            Err(SpecError::new(
-                "project",
-                "a member runs an older version",
-                "upgrade or remove it",
-            ))?;
-        }
         let mut names = BTreeSet::new();
         for spec in &mut apply.jobs {
             if !spec.is_declarable()
@@ -218,7 +200,7 @@ impl Owner {
         }
         self.reconciler.due.insert(name_of(spec));
         self.reconcile(ctx);
-        self.is_declared(spec) || (spec.replaces.is_none() && declares(ctx.gossip))
+        self.is_declared(spec) || (spec.replaces.is_none() && ctx.is_admin(&ctx.me))
     }
 
     /// Creates a submitted job, and declares it.

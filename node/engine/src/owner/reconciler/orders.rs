@@ -134,7 +134,7 @@ impl Owner {
         self.stop_repeated_starts(ctx);
     }
 
-    /// Keeps the last of the jobs that start one stopped service. A node before protocol 11 writes no row for its start.
+    /// Keeps the last of the jobs that start one stopped service. Starts that 0.3.0 has stored have no row.
     fn stop_repeated_starts(&mut self, ctx: &mut Ctx<'_>) {
         let starts = self.jobs.values().filter(|job| {
             job.state == JobState::Active && is_start(&job.spec) && self.takes_orders(job, ctx)

@@ -9,7 +9,7 @@ use starling_wire::declared::{
 use starling_wire::job::Partition;
 use starling_wire::{JobId, Time};
 
-use super::{Pass, declares, is_holder};
+use super::{Pass, is_holder};
 use crate::context::Ctx;
 use crate::declared::plan::requested_count;
 use crate::declared::{definition_row, last_command, name_of, rank};
@@ -68,7 +68,7 @@ impl Owner {
             && job.role.paused_until().is_none()
             && (job.owners.iter().all(is_discovered)
                 || ctx.now.since(self.reconciler.started) >= DISCOVERY_TIME)
-            && declares(ctx.gossip)
+            && ctx.is_admin(&ctx.me)
     }
 
     /// The update that is replacing a job.

@@ -18,11 +18,6 @@ use crate::invariant::{invariant, violated};
 use crate::job::Job;
 use crate::owner::timers::Timer;
 use crate::owner::{Owner, zones};
-use crate::schedule::has_open_step;
-use crate::versions::{
-    knows_v2, knows_v3, knows_v4, knows_v7, knows_v8, knows_v9, knows_v11, knows_v14, knows_v15,
-    knows_v16,
-};
 
 impl Owner {
     /// Chooses the other owners of a job that this node accepts. The same nodes are reused as long as they are alive.
@@ -382,15 +377,6 @@ pub(in crate::owner) fn may_act(job: &Job, node: &NodeId, ctx: &Ctx<'_>) -> bool
         || (job.spec.partition == Partition::Keep && can_own(&job.spec, node, ctx))
 }
 
-/// Whether a job waits for others, or is run on each node.
-fn needs_v4(spec: &JobSpec) -> bool {
-    !spec.after.is_empty()
-        || spec
-            .schedule
-            .as_ref()
-            .is_some_and(|schedule| schedule.each_node)
-}
-
 /// Whether a job has settings for sharing, or its project has a quota.
 fn needs_v8(spec: &JobSpec, ctx: &Ctx<'_>) -> bool {
     spec.sharing.is_specified() || ctx.projects.quota(&spec.project).is_some()
@@ -413,17 +399,16 @@ pub(in crate::owner) fn can_own(spec: &JobSpec, node: &NodeId, ctx: &Ctx<'_>) ->
     .iter()
     .flat_map(|it| spec.constraints.iter().find(|own| own.key == it.label))
     .all(|needed| fixed.is_some_and(|fixed| needed.met_by(&fixed.labels)));
-    let fixed = |knows: fn(&NodeStatic) -> bool| fixed.is_some_and(knows);
-    (spec.schedule.is_none() || fixed(knows_v2))
-        && (spec.replaces.is_none() || fixed(knows_v3))
-        && (!needs_v8(spec, ctx) || fixed(knows_v8))
-        && (!needs_v9(spec) || fixed(knows_v9))
-        && (spec.addresses().next().is_none() || fixed(knows_v15))
-        && (spec.update_options().is_none() || fixed(knows_v16))
-        && (!needs_v4(spec) || fixed(knows_v4))
-        && (!spec.schedule.as_deref().is_some_and(has_open_step) || fixed(knows_v7))
-        && (spec.version().is_none() || fixed(knows_v11))
-        && (ctx.gossip.roster().project_user(&spec.project).is_none() || fixed(knows_v14))
+    let needs_record = spec.schedule.is_some()
+        || spec.replaces.is_some()
+        || needs_v8(spec, ctx)
+        || needs_v9(spec)
+        || spec.addresses().next().is_some()
+        || spec.update_options().is_some()
+        || !spec.after.is_empty()
+        || spec.version().is_some()
+        || ctx.gossip.roster().project_user(&spec.project).is_some();
+    (!needs_record || fixed.is_some())
         && has_capabilities
         && ctx.members.may_know(node, spec, ctx.gossip)
 }

@@ -15,9 +15,8 @@ use crate::context::Ctx;
 use crate::epoch::is_later_term;
 use crate::job::Job;
 use crate::owner::Owner;
-use crate::versions::knows_v10;
 
-/// Number of members at which owners meet. Some may be unreachable, or of an older version.
+/// Number of members at which owners meet. Some may be unreachable.
 const MEETING_NODES: usize = 3;
 /// Number of successive audits that ask about the jobs of one taker. Each follows one referral.
 const LOOKUP_AUDITS: u32 = 6;
@@ -87,7 +86,7 @@ impl OwnerSearch {
 fn meeting_nodes(taker: NodeId, ctx: &Ctx<'_>) -> Vec<NodeId> {
     let members = ctx.gossip.members().filter(|it| {
         let is_spared = it.node != taker && ctx.gossip.is_metered(&it.node);
-        it.state.is_live() && it.fixed.is_some_and(knows_v10) && !is_spared
+        it.state.is_live() && it.fixed.is_some() && !is_spared
     });
     let mut nodes: Vec<NodeId> = members.map(|it| it.node).collect();
     nodes.sort_by_key(|node| {

@@ -113,7 +113,7 @@ impl Placer<'_> {
             .filter_map(as_candidate(ctx.gossip));
         let selector = self.selector(job, Purpose::Hold, ctx);
         members
-            .filter(|known| ctx.shares(&known.node) && selector.accepts(known))
+            .filter(|known| selector.accepts(known))
             .map(|known| known.node)
             .take(most)
             .collect()

@@ -238,7 +238,7 @@ impl Placer<'_> {
         let mut asked = Vec::new();
         if self.uses_scouts(job, ctx) && !job.asks_hosts && attempts % HOSTS_EVERY != 0 {
             asked = draw_scouts(&need_of(&job.spec), GROUPS, &[], ctx);
-            asked.retain(|scout| ctx.shares(scout));
+            asked.retain(|scout| ctx.has_record(scout));
         }
         let group = (!asked.is_empty()).then(|| (job.spec.constraints.clone(), tasks));
         if asked.is_empty() {
@@ -317,7 +317,7 @@ impl Placer<'_> {
                 .costs
                 .keys()
                 .filter_map(|node| as_candidate(ctx.gossip)(ctx.gossip.member(node)?));
-            let nodes = nodes.filter(|it| ctx.shares(&it.node) && selector.accepts(it));
+            let nodes = nodes.filter(|node| selector.accepts(node));
             let tiers = selector
                 .select(nodes, spread, &BTreeSet::new())
                 .tiers(1, &MeasuredFit);

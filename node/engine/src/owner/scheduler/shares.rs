@@ -16,7 +16,6 @@ use crate::demand::{Demand, terms_of};
 use crate::owner::jobs::Jobs;
 use crate::projects::ProjectStatus;
 use crate::replicas::{is_service, yields};
-use crate::versions::knows_v9;
 
 /// A project whose batch tasks have got no capacity for this time may preempt another.
 const STARVATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -240,10 +239,9 @@ impl Placer<'_> {
         let mut standing = self.standing(&terms, ctx);
         for host in hosts {
             standing.add(&task);
-            let fixed = ctx.gossip.member(&host).and_then(|member| member.fixed);
             let mode = match is_starving {
                 true => HoldMode::Reclaim(standing.share()),
-                false if fixed.is_some_and(knows_v9) => HoldMode::ReclaimReplicas(standing.share()),
+                false if ctx.has_record(&host) => HoldMode::ReclaimReplicas(standing.share()),
                 false => continue,
             };
             self.request_hold(id, host, (1, mode), ctx.now, ctx);

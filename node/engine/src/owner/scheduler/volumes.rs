@@ -10,7 +10,6 @@ use super::{Placer, Scheduler};
 use crate::context::Ctx;
 use crate::owner::Owner;
 use crate::owner::jobs::Jobs;
-use crate::versions::knows_v12;
 use crate::volumes::NO_MAJORITY;
 use crate::volumes::quorum::Voters;
 
@@ -31,14 +30,8 @@ pub(super) enum Binding {
 }
 
 /// Whether a job's first task waits for a majority, so that its volumes cannot be created twice.
-fn is_guarded(spec: &JobSpec, ctx: &Ctx<'_>) -> bool {
-    !spec.volume_copies.is_empty()
-        && !spec.writes_in_minority()
-        && ctx
-            .members
-            .all(ctx.gossip)
-            .filter_map(|it| it.fixed)
-            .all(knows_v12)
+fn is_guarded(spec: &JobSpec) -> bool {
+    !spec.volume_copies.is_empty() && !spec.writes_in_minority()
 }
 
 impl Scheduler {
@@ -54,7 +47,7 @@ impl Scheduler {
         if let Some(name) = spec
             .binding_volumes()
             .find(|it| ctx.volumes.home(it).is_none())
-            && is_guarded(spec, ctx)
+            && is_guarded(spec)
             && !Voters::on(ctx.me, None, ctx.members, ctx.gossip)
                 .is_majority(|it| it.state.is_live())
         {
@@ -95,7 +88,7 @@ impl Scheduler {
         jobs: &Jobs,
         ctx: &Ctx<'_>,
     ) -> bool {
-        let is_guarded = is_guarded(spec, ctx);
+        let is_guarded = is_guarded(spec);
         let mut homes = spec.binding_volumes().map(|name| match is_guarded {
             true => ctx.volumes.home(name),
             false => self.volume_home(name, jobs, ctx),

@@ -83,16 +83,17 @@ impl Placer<'_> {
                 continue;
             }
             self.counters.waits += 1;
-            let message =
-                match sends_terms(demand, &node, ctx) || (share.is_some() && ctx.shares(&node)) {
-                    true => SharingMessage::Bid {
-                        demand: to_wire(demand),
-                        tasks,
-                        share,
-                    }
-                    .into(),
-                    false => wait_message(demand, tasks),
-                };
+            let message = match sends_terms(demand, &node, ctx)
+                || (share.is_some() && ctx.has_record(&node))
+            {
+                true => SharingMessage::Bid {
+                    demand: to_wire(demand),
+                    tasks,
+                    share,
+                }
+                .into(),
+                false => wait_message(demand, tasks),
+            };
             ctx.send(node, message);
         }
     }

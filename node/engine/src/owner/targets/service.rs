@@ -8,7 +8,7 @@ use std::time::Duration;
 use starling_placement::sizing::{
     Activity, Goal, Limits, Replica, Requirement, ServiceController, Tuning, millis,
 };
-use starling_placement::{Capability, ClassId};
+use starling_placement::ClassId;
 use starling_wire::sizing::Calibration;
 use starling_wire::{JobId, NodeId, PerformanceTarget, Time};
 
@@ -40,8 +40,6 @@ pub(super) struct Scaler {
     /// Since when hosts have refused growth, and since when no task has been measured.
     refused_since: Option<Time>,
     silent_since: Option<Time>,
-    /// Whether some of the timed requests are not those that the target selects.
-    is_mistimed: bool,
     next_move: Time,
     moves: u32,
     next_replication: Time,
@@ -87,7 +85,6 @@ impl Scaler {
             settled: None,
             refused_since: None,
             silent_since: None,
-            is_mistimed: false,
             next_move: now + MINUTE,
             moves: 0,
             next_replication: now,
@@ -126,7 +123,6 @@ impl Scaler {
             _ if self.silent_since.is_some_and(|since| since + MINUTE <= now) => {
                 (TargetState::Unmeasured, Some(Shortfall::NoReports))
             }
-            _ if self.is_mistimed => (TargetState::Unmeasured, Some(Shortfall::OlderNode)),
             _ if errors.is_some() => (TargetState::NotMet, errors.map(Shortfall::Errors)),
             None => (TargetState::Learning, None),
             Some(0.0) => (TargetState::Met, None),
@@ -189,14 +185,12 @@ fn measure(
             .any(|(_, meter, _)| meter.report.progress > 0);
     }
     let arrived = sum(|it| it.arrived);
-    sample.measured = record.take_p95().filter(|_| !scaler.is_mistimed);
-    if !scaler.is_mistimed {
-        record.judge(
-            sample.at,
-            arrived,
-            sum(|it| it.slow + it.errors) - 0.05 * arrived,
-        );
-    }
+    sample.measured = record.take_p95();
+    record.judge(
+        sample.at,
+        arrived,
+        sum(|it| it.slow + it.errors) - 0.05 * arrived,
+    );
     !tasks.is_empty() && !meters.sources().is_empty()
 }
 
@@ -271,14 +265,6 @@ impl Supervision {
             return None;
         }
         let tasks = activity(job, &self.meters, goal, ctx);
-        let is_older = |node| {
-            ctx.gossip
-                .member(&node)
-                .and_then(|it| it.fixed)
-                .is_some_and(|it| !it.labels.contains_key(Capability::TARGET_SOURCES.label))
-        };
-        scaler.is_mistimed =
-            job.spec.sizing.source.is_some() && self.meters.sources().into_iter().any(is_older);
         let is_measured = measure(&scaler, &tasks, self, sample);
         if !is_complete || !is_measured {
             scaler.interrupt();

@@ -13,7 +13,6 @@ use crate::demand::least_need_of;
 use crate::job::Job;
 use crate::sizing::RESERVE_INTERVAL;
 use crate::sizing::estimate::possible_hosts;
-use crate::versions::knows_v13;
 
 /// A service whose tasks together use this many cores is busy, also without connections.
 const BUSY: f64 = 0.05;
@@ -62,8 +61,7 @@ impl Supervision {
         if is_due {
             self.next_reserve = ctx.now + RESERVE_INTERVAL;
         }
-        let host = only_host(job, ctx).filter(|it| ctx.is_alive(it))?;
-        ctx.gossip.member(&host)?.fixed.filter(|it| knows_v13(it))?;
+        let host = only_host(job, ctx).filter(|host| ctx.is_alive(host) && ctx.has_record(host))?;
         let need = least_need_of(&job.spec);
         if is_due {
             ctx.send(

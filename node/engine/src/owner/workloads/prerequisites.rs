@@ -18,7 +18,6 @@ use crate::job::{Job, QueueKey, Task, TaskState};
 use crate::owner::Owner;
 use crate::owner::sets::sibling;
 use crate::proofs::facts::name_hash;
-use crate::versions::knows_v4;
 
 /// Interval at which the acting owners of the awaited jobs are queried.
 const QUERY_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,7 +37,7 @@ pub(in crate::owner) fn wake_neighbours(spec: &JobSpec, ctx: &mut Ctx<'_>) {
     for name in spec.sharing.near.iter().map(|it| spec.resolve_name(it)) {
         let (project, name) = name.rsplit_once('/').unwrap_or(("", &name));
         for node in ctx
-            .members_in_turn(knows_v4, MAX_ASKED, turn)
+            .members_in_turn(MAX_ASKED, turn)
             .into_iter()
             .chain([ctx.me])
         {
@@ -305,7 +304,7 @@ impl Owner {
             } else {
                 known.asked / BROADCAST_EVERY
             };
-            asked.extend(ctx.members_in_turn(knows_v4, MAX_ASKED, turn));
+            asked.extend(ctx.members_in_turn(MAX_ASKED, turn));
         }
         known.asked = known.asked.wrapping_add(1);
         for node in asked {

@@ -18,7 +18,6 @@ use crate::job::{Job, JobState};
 use crate::owner::Owner;
 use crate::owner::timers::Timer;
 use crate::schedule::{run_id, schedule_name};
-use crate::versions::knows_v7;
 
 /// Maximum time that a run waits for the answers to a lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -136,7 +135,7 @@ impl Owner {
         if schedule.name.is_empty() || schedule_name(&run.spec) != schedule.name {
             return false;
         }
-        // A run that a node before protocol version 7 started has no project of its own.
+        // A run that 0.2.0 has stored has no project of its own.
         let starter = self.jobs.get(&of.job);
         let project = &starter.unwrap_or(run).spec.project;
         // Outside a project, two unrelated schedules may have the same name.
@@ -222,7 +221,7 @@ impl Owner {
             return false;
         }
         let members = ctx.gossip.members().filter(|member| {
-            member.node != ctx.me && member.state.is_live() && member.fixed.is_some_and(knows_v7)
+            member.node != ctx.me && member.state.is_live() && member.fixed.is_some()
         });
         let unanswered: BTreeSet<NodeId> = members.map(|member| member.node).collect();
         if unanswered.is_empty() {

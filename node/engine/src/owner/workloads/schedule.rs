@@ -26,7 +26,6 @@ use crate::trust::could_run;
 
 use crate::schedule::run_template;
 use crate::schedule::{Times, run_id, run_name};
-use crate::versions::knows_v4;
 
 /// Maximum interval between checks of the schedule, because the wall clock may be set at any time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -370,8 +369,7 @@ fn agreed_date(ctx: &Ctx<'_>) -> Option<Time> {
         return None;
     }
     let others = ctx.gossip.members().filter(|member| {
-        let has_clock = member.fixed.is_some_and(knows_v4);
-        member.node != ctx.me && member.linked && member.state.is_live() && has_clock
+        member.node != ctx.me && member.linked && member.state.is_live() && member.fixed.is_some()
     });
     ctx.members
         .steady_date(ctx.gossip, ctx.now)

@@ -399,7 +399,6 @@ pub(in crate::owner) fn check_feasible(
         planned_quota.or_else(|| ctx.projects.quota(&spec.project)),
     )?;
     check_gang(spec, ctx)?;
-    check_update_options(spec, ctx)?;
     if !is_update {
         check_each_node(spec, ctx)?;
     }
@@ -543,29 +542,6 @@ fn check_each_node(spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), SpecError> {
         problem,
         "remove `on`, and set `count` instead",
     ))
-}
-
-/// Refuses stages and scheduled pulls while a member, which may own the earlier version, would ignore them.
-fn check_update_options(spec: &JobSpec, ctx: &Ctx<'_>) -> Result<(), SpecError> {
-    let members = ctx.gossip.members().filter(|it| it.state.is_live());
-    let mut older = members
-        .filter_map(|it| it.fixed)
-        .filter(|it| !crate::versions::knows_v16(it));
-    match spec
-        .update_options()
-        .filter(|_| spec.run_of.is_none())
-        .and_then(|_| older.next())
-    {
-        Some(node) => Err(SpecError::new(
-            "update",
-            format!(
-                "the node {} runs a version without `canary`, `waves` and `pull`",
-                node.name
-            ),
-            "upgrade it, or omit these keys",
-        )),
-        None => Ok(()),
-    }
 }
 
 /// Refuses a gang for which all known nodes together are too small, and an update from or to a gang.

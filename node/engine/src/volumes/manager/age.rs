@@ -52,17 +52,12 @@ impl Manager<'_> {
         if volume.is_none_or(|it| it.is_current || it.copy_begun.is_some()) {
             return false;
         }
-        let is_implied = |node| {
-            self.gossip
-                .member(node)
-                .is_some_and(|it| voters.is_implied(&it))
-        };
         let (answered, silent): (Vec<&_>, Vec<&_>) = self
             .volumes
             .copies_of(name)
             .map(|it| &it.node)
             .filter(|it| **it != self.ctx.me && counts(it, self.gossip))
-            .partition(|it| state.answers.contains_key(*it) || is_implied(*it));
+            .partition(|it| state.answers.contains_key(*it));
         if silent.is_empty() {
             return false;
         }
@@ -94,7 +89,7 @@ impl Manager<'_> {
         if self.volumes.local.is_current(name)
             || state.answers.contains_key(&objector)
             || admins.peek().is_none()
-            || admins.any(|it| voters.is_implied(it) || state.answers.contains_key(&it.node))
+            || admins.any(|it| state.answers.contains_key(&it.node))
         {
             state.objector = None;
             self.host.volume_freed();

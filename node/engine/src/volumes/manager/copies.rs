@@ -15,7 +15,6 @@ use crate::effect::{CommandError, Effect, EventKind, Inside, Reply, VolumeEffect
 use crate::host::VolumeUsers;
 use crate::input::VolumeCheck;
 use crate::saved;
-use crate::versions::knows_v12;
 use crate::volumes::Volumes;
 use crate::volumes::copies::Sending;
 use crate::volumes::data::LocalVolume;
@@ -204,7 +203,6 @@ impl Manager<'_> {
             .members(group)
             .any(|it| it.record.is_unborn || it.checks.iter().any(|it| it.pending.is_some()));
         let is_busy = is_unsettled
-            || self.awaits_old_holder(group)
             || group.volumes.iter().any(|name| {
                 !self.volumes.quorum.is_synced(name)
                     || self.volumes.is_behind(name)
@@ -235,17 +233,6 @@ impl Manager<'_> {
         if !to.is_empty() {
             self.send_volumes(group.volumes.clone(), (to, is_whole), users);
         }
-    }
-
-    /// Whether a holder that cannot confirm has just returned. Its table may still name a newer copy.
-    fn awaits_old_holder(&self, group: &Group) -> bool {
-        let holders = self
-            .volumes
-            .copies_of(&group.volumes[0])
-            .filter_map(|it| self.gossip.member(&it.node));
-        holders
-            .filter(|it| it.state.is_live() && it.fixed.is_some_and(|it| !knows_v12(it)))
-            .any(|it| self.now.since(it.since) < self.ctx.config.recovery)
     }
 
     fn send_volumes(
@@ -325,7 +312,7 @@ impl Manager<'_> {
         let any = Demand::new(Resources::default()).need();
         if !nodes::holders(any, self.gossip).contains(&to) {
             return refused(
-                "the destination is unreachable, is draining, cannot write to its disk or runs an older version",
+                "the destination is unreachable, is draining or cannot write to its disk",
             );
         }
         let users = self.host.volume_users();

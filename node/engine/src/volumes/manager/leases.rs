@@ -17,7 +17,6 @@ use super::{Manager, POLL_INTERVAL};
 use crate::effect::{Effect, EventKind};
 use crate::host::{VolumeUser, VolumeUsers};
 use crate::members::DISCOVERY_TIME;
-use crate::versions::knows_v12;
 use crate::volumes::groups::Usage;
 use crate::volumes::quorum::{Confirmations, Voters};
 
@@ -75,11 +74,6 @@ impl Manager<'_> {
         let voters = Voters::on(self.ctx.me, panel.as_ref(), self.ctx.members, self.gossip);
         let mut requests: BTreeMap<NodeId, Vec<HomeClaim>> = BTreeMap::new();
         for (name, rules) in volumes {
-            let rules = if knows_v12(self.gossip.my_fixed()) {
-                rules
-            } else {
-                Rules::default()
-            };
             let home = self.volumes.get(&name).cloned();
             let home = home.unwrap_or_else(|| VolumeHome {
                 volume: name.clone(),
@@ -201,7 +195,6 @@ impl Manager<'_> {
         let uptime = now.since(self.host.started());
         let has_spoken = |it: &Member<'_>| match self.gossip.state(&it.node) {
             None => it.state == MemberState::Left || uptime >= DISCOVERY_TIME,
-            Some(_) if voters.is_implied(it) => uptime >= self.ctx.config.recovery,
             Some(other) => {
                 !other.is_live()
                     || !self.gossip.has_route(&it.node)
@@ -226,7 +219,7 @@ impl Manager<'_> {
         state.is_unanimous = voters
             .others
             .iter()
-            .all(|it| voters.is_implied(it) || state.answers.contains_key(&it.node));
+            .all(|it| state.answers.contains_key(&it.node));
 
         let mut answers = state.answers.clone();
         if let Some(panel) = &self.volumes.quorum.panel
@@ -344,10 +337,7 @@ impl Manager<'_> {
             .copies_of(name)
             .filter_map(|it| self.gossip.member(&it.node));
         let members = voters.others.iter().copied().chain(holders);
-        let mut nodes: BTreeSet<_> = members
-            .filter(|it| voters.can_ask(it))
-            .map(|it| it.node)
-            .collect();
+        let mut nodes: BTreeSet<_> = members.filter(Voters::can_ask).map(|it| it.node).collect();
         let awaited = &nodes - &state.informed;
         let has_new = !awaited.is_subset(&std::mem::replace(&mut state.awaited, awaited.clone()));
 

@@ -169,9 +169,8 @@ impl Manager<'_> {
             self.volumes
                 .reserve(copy.volume.clone(), self.now, RESERVATION_TIMEOUT);
         }
-        let is_v7 = nodes::is_v7(&to, self.gossip);
         let (_, _, mut ctx) = self.split();
-        if is_v7 {
+        if ctx.has_record(&to) {
             return ctx.send(to, JobMessage::GiveVolumes(copies));
         }
         ctx.send(to, JobMessage::VolumeCopies(copies.clone()));

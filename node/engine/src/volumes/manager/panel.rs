@@ -61,7 +61,7 @@ impl Manager<'_> {
         let all = Voters::on(me, None, self.ctx.members, gossip);
         let candidates = || {
             let others = all.others.iter().filter(|it| {
-                all.can_ask(it) && gossip.has_route(&it.node) && !voters.contains(&it.node)
+                Voters::can_ask(it) && gossip.has_route(&it.node) && !voters.contains(&it.node)
             });
             let mut nodes: Vec<_> = others.map(|it| it.node).collect();
             nodes

@@ -13,7 +13,6 @@ use super::{Manager, RETRY_DELAY};
 use crate::effect::{CommandError, Effect, EventKind, Reply, Unpack, VolumeEffect};
 use crate::host::VolumeUsers;
 use crate::input::RequestId;
-use crate::versions::knows_v7;
 use crate::volumes::copies::{Cause, Promotion};
 use crate::volumes::data::{Fault, Seen};
 
@@ -28,9 +27,7 @@ impl Manager<'_> {
         of: impl Fn(&'a VolumeHome) -> Option<&'a VolumeCopy>,
     ) -> Vec<VolumeCopy> {
         let node = self.volumes.home(&copy.volume);
-        let has_groups = self.copies_groups(node);
         let homes = self.volumes.iter().filter(|home| home.node == node);
-        let homes = homes.filter(|home| has_groups || home.volume == copy.volume);
         let copies = homes.filter_map(|home| {
             let other = of(home).filter(|other| other.taken == copy.taken)?;
             Some(VolumeCopy {
@@ -39,12 +36,6 @@ impl Manager<'_> {
             })
         });
         copies.collect()
-    }
-
-    /// Homes of earlier versions copy each volume separately, but may begin several in the same microsecond.
-    fn copies_groups(&self, home: Option<NodeId>) -> bool {
-        let fixed = home.and_then(|node| self.gossip.member(&node)?.fixed);
-        fixed.is_none_or(knows_v7)
     }
 
     /// The newest reachable generation of a volume and its group. This node's own copy wins a tie.
@@ -265,14 +256,11 @@ impl Manager<'_> {
                 .is_some_and(|h| h.term == c.term)
         };
         let mut is_wanted = promotion.copies.iter().all(has_term)
-            && (promotion.cause != Cause::HomeLost
-                || promotion.is_committed
-                || !self.is_home_live(volume));
+            && (promotion.cause != Cause::HomeLost || !self.is_home_live(volume));
         // The old home may have got a lease while the copy was unpacked.
         if problem.is_none()
             && is_wanted
             && promotion.cause == Cause::HomeLost
-            && !promotion.is_committed
             && let Some(home) = self.volumes.get(volume).cloned()
         {
             let since = *promotion.unpacked.get_or_insert(self.now);
@@ -287,15 +275,6 @@ impl Manager<'_> {
                 Err(format!("the copy cannot be unpacked: {problem}"))
             }
             None if is_wanted => {
-                let home = self.volumes.home(volume);
-                if !self.copies_groups(home) {
-                    // The job's other volumes must follow.
-                    let mut others = std::mem::take(&mut self.volumes.copies.promotions);
-                    for other in &mut others {
-                        other.is_committed |= self.volumes.home(&other.copies[0].volume) == home;
-                    }
-                    self.volumes.copies.promotions = others;
-                }
                 self.complete_promotion(&promotion);
                 Ok(Reply::Done)
             }

@@ -213,8 +213,7 @@ impl Manager<'_> {
         });
         let mut voters = Voters::on(node, poll.panel.as_ref(), self.ctx.members, self.gossip);
         let is_holder = |it: &Member<'_>| self.volumes.has_copy(&home.volume, it.node);
-        let has_voted =
-            |it: &Member<'_>| voters.is_implied(it) || poll.votes.contains_key(&it.node);
+        let has_voted = |it: &Member<'_>| poll.votes.contains_key(&it.node);
         if poll.panel.is_none()
             && voters.need_panel()
             && !voters
@@ -229,7 +228,7 @@ impl Manager<'_> {
         }
         if poll.next_request <= now {
             poll.next_request = now + REQUEST_INTERVAL;
-            for voter in voters.others.iter().filter(|it| voters.can_ask(it)) {
+            for voter in voters.others.iter().filter(|voter| Voters::can_ask(voter)) {
                 self.split()
                     .2
                     .send(voter.node, QuorumMessage::Poll(now, home.clone()).into());

@@ -327,33 +327,6 @@ fn an_idle_service_sleeps_early_for_one_that_wakes() {
     assert!(!world.run_until(5 * MINUTE, |it| counts(it) != [0, 1]));
 }
 
-#[test]
-fn routes_are_unmeasured_behind_an_older_ingress() {
-    for expected in [
-        (TargetState::Met, None),
-        (TargetState::Unmeasured, Some(Shortfall::OlderNode)),
-    ] {
-        let mut options = Options::new(2);
-        options.enable_sizing(1);
-        let label = starling_placement::Capability::TARGET_SOURCES.label;
-        if expected.1.is_some() {
-            options.machines[0].labels.retain(|(key, _)| key != label);
-        }
-        let mut world = World::new(1, options);
-        assert!(world.run_until(MINUTE, World::is_formed));
-        let mut sizing = automatic();
-        sizing.source.get_or_insert_default().routes = vec!["/api".into()];
-        let owner = world
-            .nodes()
-            .into_iter()
-            .find(|it| world.machines[it].fixed.labels.contains_key(label));
-        let job = serve(&mut world, owner.unwrap(), sizing, 2.0);
-        world.run_for(3 * MINUTE);
-        let status = status(&world, job);
-        assert_eq!((status.state, status.shortfall), expected);
-    }
-}
-
 fn reload(world: &mut World, node: NodeId) {
     world.kill(node, false);
     world.boot(node);

@@ -10,7 +10,6 @@ use crate::job::Job;
 use crate::owner::Owner;
 use crate::owner::workloads::updates::emit_job_event;
 use crate::saved;
-use crate::versions::knows_v7;
 
 impl Owner {
     /// Resolves a conflict between a completed update and a stop by its rollback, whichever of them is on record here.
@@ -31,13 +30,7 @@ impl Owner {
             return false;
         }
         let is_current = |job: &Job| job.update.complete && !job.is_stopping();
-        // An older owner cannot revoke its stop, and would repeat it.
-        let sender = ctx.gossip.member(&from).and_then(|member| member.fixed);
-        let can_revoke = sender.is_none_or(knows_v7);
-        if !(is_stopped_by_rollback(copy)
-            && can_revoke
-            && self.jobs.get(&id).is_some_and(is_current))
-        {
+        if !(is_stopped_by_rollback(copy) && self.jobs.get(&id).is_some_and(is_current)) {
             return false;
         }
         self.merge_progress(from, copy, ctx);

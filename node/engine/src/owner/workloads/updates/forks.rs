@@ -17,7 +17,6 @@ use crate::effect::EventKind;
 use crate::input::Target;
 use crate::job::{Job, JobState};
 use crate::owner::Owner;
-use crate::versions::knows_v7;
 
 /// Time to wait for the record of the earlier job before another owner gets the update.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,7 +52,7 @@ impl Owner {
         }
         // After a restore, this node may act for two versions and lack the records that link them.
         self.compare_versions(ctx.me, &current, ctx);
-        let nodes = ctx.members_in_turn(knows_v7, REPORT_FANOUT, self.liveness.audits());
+        let nodes = ctx.members_in_turn(REPORT_FANOUT, self.liveness.audits());
         for node in ctx.spare_metered(nodes, self.liveness.audits()) {
             for chunk in current.chunks(MAX_VERSIONS) {
                 ctx.send(node, JobMessage::Versions(Versions::report(chunk.to_vec())));
@@ -171,7 +170,7 @@ impl Owner {
         };
         let Some((since, _)) = self.workloads.updates.last_progress(id) else {
             self.workloads.updates.note_progress(id, ctx.now, 0);
-            for node in ctx.members_in_turn(knows_v7, QUERY_FANOUT, self.liveness.audits()) {
+            for node in ctx.members_in_turn(QUERY_FANOUT, self.liveness.audits()) {
                 ctx.send(node, JobMessage::Versions(Versions::query(job.service())));
             }
             return;

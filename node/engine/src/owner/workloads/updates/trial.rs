@@ -12,7 +12,6 @@ use super::rollout::has_passed;
 use crate::context::Ctx;
 use crate::job::Job;
 use crate::owner::Owner;
-use crate::versions::knows_v16;
 
 /// Interval at which hosts are asked for their requests.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,13 +56,10 @@ fn hosts(job: &Job, ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
         .placed()
         .filter_map(|(_, it)| it.ready_since.zip(it.node));
     let ready = BTreeSet::from_iter(ready).into_iter().rev().map(|it| it.1);
-    let is_able = |node: &NodeId| {
-        ctx.gossip
-            .member(node)
-            .and_then(|it| it.fixed)
-            .is_some_and(knows_v16)
-    };
-    ready.filter(is_able).take(MAX_HOSTS).collect()
+    ready
+        .filter(|node| ctx.has_record(node))
+        .take(MAX_HOSTS)
+        .collect()
 }
 
 impl Owner {
