@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use starling_types::{NodeId, Time};
 
-use crate::config::MAX_TEXT;
+use crate::config::{ADDRESS_SAVE_INTERVAL, MAX_TEXT};
 use crate::timers::Timer;
 use crate::view::MemberState;
 use crate::{Gossip, Output, Seed};
@@ -76,10 +76,10 @@ impl Gossip {
                 // A large address book changes constantly, and each entry matters less.
                 let larger = u32::try_from(known / 32).unwrap_or(u32::MAX);
                 let times = larger.saturating_add(1).saturating_pow(2);
-                saved.at + self.config.book_period.saturating_mul(times)
+                saved.at + ADDRESS_SAVE_INTERVAL.saturating_mul(times)
             }
             // Few or none of the current addresses have been saved.
-            _ => now + self.config.book_period / 20,
+            _ => now + ADDRESS_SAVE_INTERVAL / 20,
         };
         self.timers.set_sooner(Timer::SaveAddresses, at);
     }

@@ -10,6 +10,45 @@ pub(crate) const MAX_ADDRS: usize = 16;
 /// Maximum length of a string in a static part, in bytes.
 pub(crate) const MAX_TEXT: usize = 512;
 
+/// Replaces `watch_after` for ring neighbours in a cluster larger than `link_limit`, where a killed node is
+/// detected by its broken links. In such a cluster, hosts of this node's jobs may be silent for four times
+/// `watch_after`.
+pub(crate) const WATCH_FAR: Duration = Duration::from_secs(10);
+/// Timeout of a ping.
+pub(crate) const PING_TIMEOUT: Duration = Duration::from_millis(400);
+/// Suspicion timeout without an independent confirmation (Lifeguard's `Max`).
+pub(crate) const SUSPICION_ALONE: Duration = Duration::from_millis(1_200);
+/// Suspicion timeout once another node has confirmed the suspicion (Lifeguard's `Min`).
+pub(crate) const SUSPICION_CONFIRMED: Duration = Duration::from_millis(900);
+/// How long a port must refuse connections before its node is marked dead.
+pub(crate) const REFUSED_GRACE: Duration = Duration::from_millis(500);
+/// Minimum interval between two versions of a record after a large change of load.
+pub(crate) const LARGE_LOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between two versions of a record after a small change of load.
+pub(crate) const SMALL_LOAD_INTERVAL: Duration = Duration::from_secs(10);
+/// Initial backoff of the dial loop.
+pub(crate) const FIRST_DIAL_BACKOFF: Duration = Duration::from_secs(1);
+/// Maximum backoff of the dial loop.
+pub(crate) const MAX_DIAL_BACKOFF: Duration = Duration::from_secs(30);
+/// Time after which a dial without a result counts as failed.
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the node with the greater id waits before it dials a new member.
+pub(crate) const DIAL_COURTESY: Duration = Duration::from_millis(300);
+/// How late a tick must be for the process to count as starved.
+pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(150);
+/// Interval between saves of the address book.
+pub(crate) const ADDRESS_SAVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum interval between saves of observations.
+pub(crate) const OBSERVATION_SAVE_INTERVAL: Duration = Duration::from_secs(10);
+/// How many neighbours in the ring of ids a node watches, half of them on each side.
+pub(crate) const RING_WATCH: usize = 2;
+/// Number of members that are asked to probe a silent node (SWIM's `k`).
+pub(crate) const INDIRECT_PROBES: usize = 3;
+/// Maximum number of linked members that all receive urgent rumours. With more links, only [`RUMOUR_FANOUT`] members do.
+pub(crate) const MAX_BROADCAST_LINKS: usize = 24;
+/// Number of random members that receive urgent rumours in a large cluster.
+pub(crate) const RUMOUR_FANOUT: usize = 8;
+
 /// Gossip parameters. All nodes of a cluster should use the same values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipConfig {
@@ -19,59 +58,21 @@ pub struct GossipConfig {
     pub period: Duration,
     /// How long a watched node may be silent before it is pinged.
     pub watch_after: Duration,
-    /// Replaces `watch_after` for ring neighbours in a cluster larger than `link_limit`, where a killed node is
-    /// detected by its broken links. In such a cluster, hosts of this node's jobs may be silent for four times
-    /// `watch_after`.
-    pub watch_far: Duration,
-    /// Timeout of a ping.
-    pub ping_timeout: Duration,
-    /// Suspicion timeout without an independent confirmation (Lifeguard's `Max`).
-    pub suspicion_alone: Duration,
-    /// Suspicion timeout once another node has confirmed the suspicion (Lifeguard's `Min`).
-    pub suspicion_confirmed: Duration,
-    /// How long a port must refuse connections before its node is marked dead.
-    pub refused_grace: Duration,
     /// Interval at which an unchanged record is signed again. It is extended if the records of all members would
     /// otherwise use more than a quarter of the budget.
     pub idle_refresh: Duration,
-    /// Minimum interval between two versions of a record after a large change of load.
-    pub load_urgent: Duration,
-    /// Minimum interval between two versions of a record after a small change of load.
-    pub load_small: Duration,
-    /// Initial backoff of the dial loop.
-    pub dial_first: Duration,
-    /// Maximum backoff of the dial loop.
-    pub dial_longest: Duration,
-    /// Time after which a dial without a result counts as failed.
-    pub dial_timeout: Duration,
-    /// How long the node with the greater id waits before it dials a new member.
-    pub dial_courtesy: Duration,
-    /// How late a tick must be for the process to count as starved.
-    pub stall: Duration,
-    /// Interval between saves of the address book.
-    pub book_period: Duration,
     /// Maximum number of members in the view, including this node.
     pub view_limit: usize,
     /// Maximum number of stored observations, about 1 KiB each. 0 disables observations.
     pub table_limit: usize,
-    /// Minimum interval between saves of observations.
-    pub save_period: Duration,
     /// Maximum number of entries in the address book.
     pub book_limit: usize,
     /// Bytes per second for gossip, both directions together.
     pub byte_budget: u32,
     /// Maximum number of live members for which the nodes form a full mesh.
     pub link_limit: usize,
-    /// How many neighbours in the ring of ids a node watches, half of them on each side.
-    pub ring_watch: usize,
     /// How many neighbours in the ring a node keeps links to in a cluster beyond `link_limit`.
     pub ring_links: usize,
-    /// Number of members that are asked to probe a silent node (SWIM's `k`).
-    pub indirect: usize,
-    /// Maximum number of linked members that all receive urgent rumours. With more links, only `fan_out` members do.
-    pub tell_all: usize,
-    /// Number of random members that receive urgent rumours in a large cluster.
-    pub fan_out: usize,
 }
 
 impl Default for GossipConfig {
@@ -80,31 +81,13 @@ impl Default for GossipConfig {
             min_protocol: 0,
             period: Duration::from_secs(1),
             watch_after: Duration::from_millis(500),
-            watch_far: Duration::from_secs(10),
-            ping_timeout: Duration::from_millis(400),
-            suspicion_alone: Duration::from_millis(1_200),
-            suspicion_confirmed: Duration::from_millis(900),
-            refused_grace: Duration::from_millis(500),
             idle_refresh: Duration::from_secs(30),
-            load_urgent: Duration::from_secs(1),
-            load_small: Duration::from_secs(10),
-            dial_first: Duration::from_secs(1),
-            dial_longest: Duration::from_secs(30),
-            dial_timeout: Duration::from_secs(5),
-            dial_courtesy: Duration::from_millis(300),
-            stall: Duration::from_millis(150),
-            book_period: Duration::from_secs(5),
             view_limit: 512,
             table_limit: 8_192,
-            save_period: Duration::from_secs(10),
             book_limit: 512,
             byte_budget: 4096,
             link_limit: 64,
-            ring_watch: 2,
             ring_links: 8,
-            indirect: 3,
-            tell_all: 24,
-            fan_out: 8,
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use starling_types::gossip::{Claim, GossipMessage, Rumour};
 use starling_types::{NodeId, Time};
 
+use crate::config::{INDIRECT_PROBES, MAX_BROADCAST_LINKS, RING_WATCH, WATCH_FAR};
 use crate::suspect::Suspicion;
 use crate::timers::Timer;
 use crate::view::{Entry, MemberState};
@@ -126,7 +127,7 @@ impl Gossip {
     /// How long a watched node may be silent before it is pinged. A joining node that knows only its seed backs off,
     /// because all other joining nodes contact that seed too.
     fn silence_with_backoff(&self, node: &NodeId) -> Duration {
-        let alone = self.view.live_len() <= 1 + self.config.ring_watch;
+        let alone = self.view.live_len() <= 1 + RING_WATCH;
         self.silence(node) * if alone { self.exchange_backoff } else { 1 }
     }
 
@@ -166,7 +167,7 @@ impl Gossip {
             self.config.watch_after * 4
         } else {
             // A longer exchange period also tolerates slower detection.
-            self.config.watch_far.max(self.config.period * 2)
+            WATCH_FAR.max(self.config.period * 2)
         };
         near.max(self.far_silence(node))
     }
@@ -347,7 +348,7 @@ impl Gossip {
     /// one that is partitioned.
     pub(crate) fn sweep(&mut self, now: Time, out: &mut Vec<Output>) {
         let is_recent = |at: Time| now.since(at) < Duration::from_secs(1);
-        if self.links.linked().len() > self.config.tell_all
+        if self.links.linked().len() > MAX_BROADCAST_LINKS
             || self.detect.swept.is_some_and(is_recent)
         {
             return;
@@ -410,7 +411,7 @@ impl Gossip {
 
     /// Asks a few random members to probe `node`.
     pub(crate) fn send_ping_reqs(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
-        for helper in self.random_linked(self.config.indirect, &node) {
+        for helper in self.random_linked(INDIRECT_PROBES, &node) {
             let ask = GossipMessage::PingFor { target: node };
             self.send(now, helper, ask, true, out);
         }

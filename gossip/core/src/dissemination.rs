@@ -6,6 +6,7 @@ use rand::RngExt;
 use starling_types::gossip::{Claim, GossipMessage, MAX_RUMOURS, Rumour};
 use starling_types::{NodeId, Time};
 
+use crate::config::{MAX_BROADCAST_LINKS, RUMOUR_FANOUT};
 use crate::view::MemberState;
 use crate::{Gossip, Output};
 
@@ -200,11 +201,11 @@ impl Gossip {
 
     /// The recipients of urgent rumours.
     pub(crate) fn rumour_targets(&mut self) -> Vec<NodeId> {
-        if self.links.linked().len() <= self.config.tell_all {
+        if self.links.linked().len() <= MAX_BROADCAST_LINKS {
             return self.links.linked().iter().copied().collect();
         }
         let me = self.me;
-        self.random_linked(self.config.fan_out, &me)
+        self.random_linked(RUMOUR_FANOUT, &me)
     }
 
     /// Up to `count` random linked members that are alive, other than `except`.
@@ -227,7 +228,7 @@ impl Gossip {
         let members = u32::try_from(self.view.live_len()).unwrap_or(u32::MAX);
         let times = 3 * members.saturating_add(1).ilog2().saturating_add(1);
         let directly = if sent_directly {
-            self.links.linked().len().min(self.config.tell_all)
+            self.links.linked().len().min(MAX_BROADCAST_LINKS)
         } else {
             0
         };

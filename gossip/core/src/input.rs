@@ -7,6 +7,7 @@ use std::time::Duration;
 use starling_types::gossip::GossipMessage;
 use starling_types::{NodeId, Time};
 
+use crate::config::STALL_THRESHOLD;
 use crate::timers::Timer;
 use crate::{Gossip, Output};
 
@@ -21,7 +22,7 @@ impl Gossip {
         let now = now.max(self.now);
         if let Some(first) = self.timers.first() {
             let late = now.since(first.max(self.now));
-            if late > self.config.stall {
+            if late > STALL_THRESHOLD {
                 self.stalled(late);
             }
             if late > LONG_STALL {

@@ -11,6 +11,7 @@ use rand::RngExt;
 use starling_types::{NodeId, Time};
 
 use crate::addresses::SavedAddresses;
+use crate::config::{DIAL_COURTESY, DIAL_TIMEOUT, FIRST_DIAL_BACKOFF, MAX_DIAL_BACKOFF};
 use crate::round_trip::RoundTrip;
 use crate::sites::is_public;
 use crate::timers::Timer;
@@ -357,7 +358,7 @@ impl Gossip {
         let peer = self.links.peers.entry(node).or_default();
         peer.dialling = true;
         self.timers.cancel(Timer::Dial(node));
-        let timeout = now + self.config.dial_timeout;
+        let timeout = now + DIAL_TIMEOUT;
         self.timers.set(Timer::DialTimeout(node), timeout);
         out.push(Output::Dial { peer: node, addrs });
         true
@@ -378,12 +379,12 @@ impl Gossip {
         } else if self.me < *node {
             Duration::ZERO
         } else {
-            self.config.dial_courtesy
+            DIAL_COURTESY
         }
     }
 
     pub(crate) fn dial_later(&mut self, now: Time, node: NodeId) {
-        let (first, longest) = (self.config.dial_first, self.config.dial_longest);
+        let (first, longest) = (FIRST_DIAL_BACKOFF, MAX_DIAL_BACKOFF);
         let peer = self.links.peers.entry(node).or_default();
         let pause = peer.backoff.unwrap_or(first);
         peer.backoff = Some((pause * 8 / 5).min(longest));

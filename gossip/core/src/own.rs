@@ -12,6 +12,7 @@ use starling_types::{
     Load, NodeId, NodeStatic, OpenRecord, Record, SignedRecord, StaticHash, Time,
 };
 
+use crate::config::{LARGE_LOAD_INTERVAL, MAX_BROADCAST_LINKS, SMALL_LOAD_INTERVAL};
 use crate::exchange::RECORD_BYTES;
 use crate::statics::clipped;
 use crate::view::{Entry, MemberState};
@@ -115,7 +116,7 @@ impl Gossip {
         let is_recent = |at: Time| now.since(at) < REFUTE_INTERVAL;
         let is_recent = self.own.refuted_at.is_some_and(is_recent);
         if claimed < self.own.incarnation {
-            let was_sent = is_recent && self.links.linked().len() <= self.config.tell_all;
+            let was_sent = is_recent && self.links.linked().len() <= MAX_BROADCAST_LINKS;
             if !was_sent && self.links.may_send_correction(&to, now) {
                 self.send_own(now, to, out);
             }
@@ -245,9 +246,9 @@ impl Gossip {
             return self.own_refresh;
         }
         let wait = if is_large_change(old, new, &self.own.fixed.capacity) {
-            self.config.load_urgent
+            LARGE_LOAD_INTERVAL
         } else {
-            self.config.load_small
+            SMALL_LOAD_INTERVAL
         };
         (self.own.published_at + wait).min(self.own_refresh)
     }

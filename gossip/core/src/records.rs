@@ -13,6 +13,7 @@ use starling_types::ids::rendezvous;
 use starling_types::record::Aged;
 use starling_types::{Load, NodeId, OpenRecord, Time};
 
+use crate::config::MAX_DIAL_BACKOFF;
 use crate::exchange::aged;
 use crate::timers::Timer;
 use crate::view::{Entry, MemberState};
@@ -256,7 +257,7 @@ impl Gossip {
     fn evict(&mut self, now: Time) -> bool {
         let kept = self.kept_dead();
         if let Some(node) = kept {
-            self.want(now, node, self.config.dial_longest);
+            self.want(now, node, MAX_DIAL_BACKOFF);
         }
         let stale = self.refresh() * 4;
         let old = self.view.oldest(8).iter();

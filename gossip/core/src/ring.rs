@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use starling_types::{NodeId, Time};
 
+use crate::config::RING_WATCH;
 use crate::timeouts::is_metered;
 use crate::timers::Timer;
 use crate::view::MemberState;
@@ -23,8 +24,8 @@ impl Gossip {
     /// Recomputes whom this node watches and whose links it needs, after the membership changed.
     pub(crate) fn reconsider(&mut self, now: Time) {
         let me = self.me;
-        let behind = self.config.ring_watch / 2;
-        let ahead = self.config.ring_watch - behind;
+        let behind = RING_WATCH / 2;
+        let ahead = RING_WATCH - behind;
         let mut watch: BTreeSet<NodeId> = self.view.successors(&me).take(ahead).collect();
         watch.extend(self.view.predecessors(&me).take(behind));
         let extra = self.detect.extra.iter().copied();
@@ -95,7 +96,7 @@ impl Gossip {
             _ => return false,
         };
         self.view.live_len() > 2
-            && self.config.ring_watch >= 2
+            && RING_WATCH >= 2
             && !self.detect.extra.contains(node)
             && self.view.successors(&before).next() == Some(after)
     }
@@ -132,7 +133,7 @@ impl Gossip {
     pub(crate) fn reconsider_for(&mut self, now: Time, node: &NodeId) {
         let far = !self.links.full && self.view.live_len() > self.config.link_limit + 1;
         if far && !self.is_protected(node) && !self.detect.extra.contains(node) {
-            let reach = (self.config.ring_links / 2).max(self.config.ring_watch);
+            let reach = (self.config.ring_links / 2).max(RING_WATCH);
             // Dead and departed members occupy ring positions, but are not neighbours.
             if self.view.apart(&self.me, node) > reach + self.view.gone_len() {
                 return;

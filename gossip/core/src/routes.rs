@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use starling_types::{NodeId, Time};
 
+use crate::config::MAX_DIAL_BACKOFF;
 use crate::view::MemberState;
 use crate::{Gossip, Output};
 
@@ -17,9 +18,9 @@ impl Gossip {
     /// it.
     pub fn has_route(&self, node: &NodeId) -> bool {
         // A node that needs no link is dialled only on demand, so its failure must expire.
-        self.links.failed_at(node).is_none_or(|at| {
-            self.now.since(at) > self.config.dial_longest && !self.needs_link(node)
-        })
+        self.links
+            .failed_at(node)
+            .is_none_or(|at| self.now.since(at) > MAX_DIAL_BACKOFF && !self.needs_link(node))
     }
 
     /// The member that has links to both this node and a live member without a route, if one is known.

@@ -10,6 +10,9 @@ use std::time::Duration;
 use starling_types::gossip::{Claim, Rumour};
 use starling_types::{NodeId, Time};
 
+use crate::config::{
+    FIRST_DIAL_BACKOFF, MAX_BROADCAST_LINKS, REFUSED_GRACE, SUSPICION_ALONE, SUSPICION_CONFIRMED,
+};
 use crate::exchange::RETURN_PERIOD;
 use crate::timeouts::is_metered;
 use crate::timers::Timer;
@@ -45,7 +48,7 @@ impl Gossip {
         if self.confirmations(now, &node).0 < SUFFICIENT_CONFIRMATIONS {
             self.broadcast(now, node, Claim::Silent);
         }
-        if self.links.linked().len() > self.config.tell_all {
+        if self.links.linked().len() > MAX_BROADCAST_LINKS {
             // Recipients of the rumour probe the suspect themselves, but with this many links not all peers receive it.
             self.send_ping_reqs(now, node, out);
         }
@@ -65,7 +68,7 @@ impl Gossip {
         if entry.state == MemberState::Alive {
             self.start_suspicion(now, node, out);
         }
-        let grace = self.config.refused_grace;
+        let grace = REFUSED_GRACE;
         let Some(suspicion) = self.detect.suspicions.get_mut(&node) else {
             return;
         };
@@ -92,7 +95,7 @@ impl Gossip {
         let Some(first) = suspicion.refused else {
             return;
         };
-        let end = first + self.config.refused_grace;
+        let end = first + REFUSED_GRACE;
         let next = if now < end {
             end
         } else {
@@ -109,9 +112,9 @@ impl Gossip {
         };
         let (confirmations, refused) = self.confirmations(now, &node);
         let timeout = if confirmations == 0 {
-            self.config.suspicion_alone
+            SUSPICION_ALONE
         } else {
-            self.config.suspicion_confirmed
+            SUSPICION_CONFIRMED
         };
         // Neither this node nor its suspects can confirm.
         let no_witnesses = self.view.live_len() <= 1 + self.detect.suspicions.len();
@@ -159,7 +162,7 @@ impl Gossip {
         self.hang_up(node, out);
         self.links.reset(&node);
         self.timers.cancel(Timer::Dial(node));
-        let pause = self.config.dial_first;
+        let pause = FIRST_DIAL_BACKOFF;
         self.want(now, node, pause);
         if is_metered(&self.own.fixed) {
             self.timers.set_sooner(Timer::Exchange, now + RETURN_PERIOD);

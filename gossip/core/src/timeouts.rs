@@ -8,6 +8,7 @@ use starling_types::gossip::GossipMessage;
 use starling_types::link::{LINK_LABEL, METERED, failure_timeout};
 use starling_types::{NodeId, NodeStatic, Time};
 
+use crate::config::PING_TIMEOUT;
 use crate::round_trip::RoundTrip;
 use crate::timers::Timer;
 use crate::{Gossip, Output};
@@ -60,7 +61,7 @@ impl Gossip {
     pub(crate) fn ping_timeout(&self, node: &NodeId) -> Duration {
         let measured = self.links.round_trip(node).map(RoundTrip::timeout);
         let measured = measured.unwrap_or_default().min(MAX_ROUND_TRIP);
-        self.config.ping_timeout.max(measured)
+        PING_TIMEOUT.max(measured)
     }
 
     /// The interval between the pings of a suspect.

@@ -8,6 +8,29 @@ use starling_placement::{Classes, Policy};
 use starling_wire::NodeStatic;
 use starling_wire::job::MAX_COUNT;
 
+/// How long a round of probes waits for replies.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// Time after which an unacknowledged claim, halt or report is resent.
+pub(crate) const RESEND_DELAY: Duration = Duration::from_secs(1);
+/// Number of attempts to send a claim before its tasks are rescheduled.
+pub(crate) const CLAIM_TRIES: u32 = 3;
+/// In a cluster larger than the view, how long to search for a missing node before it counts as gone.
+pub(crate) const SEEK_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a submit waits for another owner to store the job before it tries the next candidate. After three such
+/// timeouts the job is acknowledged with the replicas that exist.
+pub(crate) const REPLICATION_TIMEOUT: Duration = Duration::from_millis(250);
+/// After a takeover, how long an owner waits for hosts and other owners to report before it reschedules unreported
+/// tasks.
+pub(crate) const TAKEOVER_DELAY: Duration = Duration::from_millis(500);
+/// How long an owner must have been dead before it is replaced.
+pub(crate) const REPLACE_OWNER_DELAY: Duration = Duration::from_secs(20);
+/// After a boot, how long a host waits for an owner before it restarts interrupted tasks by itself.
+pub(crate) const COLD_START_DELAY: Duration = Duration::from_secs(3);
+/// An attempt that runs for at least this time resets the retry delay.
+pub(crate) const RETRY_RESET_TIME: Duration = Duration::from_secs(60);
+/// How long a leaving node waits for its tasks to exit and for owners to acknowledge that.
+pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// An engine's settings.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -23,40 +46,18 @@ pub struct Config {
     pub max_tasks: usize,
     /// How long a finished job's result is retained.
     pub retention: Duration,
-    /// How long a round of probes waits for replies.
-    pub probe_timeout: Duration,
-    /// Interval at which an unacknowledged claim, halt or report is resent.
-    pub resend: Duration,
-    /// Number of attempts to send a claim before its tasks are rescheduled.
-    pub claim_tries: u32,
     /// Interval at which an owner compares its placements with the hosts.
     pub audit: Duration,
     /// After a restart, how long an owner waits for hosts to report before it reschedules unreported tasks.
     pub recovery: Duration,
-    /// In a cluster larger than the view, how long to search for a missing node before it counts as gone.
-    pub seek: Duration,
     /// How many nodes hold a job's record, 1 to [`MAX_OWNERS`](starling_wire::replicas::MAX_OWNERS).
     pub owners: usize,
     /// Duration of a lease for a task that must not run twice. The host renews it four times in this period.
     pub lease: Duration,
-    /// How long a submit waits for another owner to store the job before it tries the next candidate. After three such
-    /// timeouts the job is acknowledged with the replicas that exist.
-    pub copy_wait: Duration,
-    /// After a takeover, how long an owner waits for hosts and other owners to report before it reschedules unreported
-    /// tasks.
-    pub takeover: Duration,
-    /// How long an owner must have been dead before it is replaced.
-    pub replace_owner: Duration,
-    /// After a boot, how long a host waits for an owner before it restarts interrupted tasks by itself.
-    pub cold_start: Duration,
     /// Initial delay before a failed task is retried. It doubles up to `retry_max`.
     pub retry_first: Duration,
     /// Maximum retry delay.
     pub retry_max: Duration,
-    /// An attempt that runs for at least this time resets the retry delay.
-    pub retry_reset: Duration,
-    /// How long a leaving node waits for its tasks to exit and for owners to acknowledge that.
-    pub leave_deadline: Duration,
     /// The enabled parts of the placement policy.
     pub policy: Policy,
     /// Fixed class profiles. If `None`, the node learns them from measurements.
@@ -90,22 +91,12 @@ impl Default for Config {
             max_jobs: 10_000,
             max_tasks: 1_000_000,
             retention: Duration::from_secs(24 * 3600),
-            probe_timeout: Duration::from_millis(100),
-            resend: Duration::from_secs(1),
-            claim_tries: 3,
             audit: Duration::from_secs(10),
             recovery: Duration::from_secs(2),
-            seek: Duration::from_secs(30),
             owners: starling_wire::replicas::MAX_OWNERS,
             lease: Duration::from_secs(6),
-            copy_wait: Duration::from_millis(250),
-            takeover: Duration::from_millis(500),
-            replace_owner: Duration::from_secs(20),
-            cold_start: Duration::from_secs(3),
             retry_first: Duration::from_secs(1),
             retry_max: Duration::from_secs(300),
-            retry_reset: Duration::from_secs(60),
-            leave_deadline: Duration::from_secs(8),
             policy: Policy::default(),
             classes: None,
         }

@@ -15,7 +15,7 @@ use starling_wire::jobs::JobMessage;
 use starling_wire::proofs::{JobFacts, JobProof};
 use starling_wire::{Message, NodeId, Time, encode_frame};
 
-use crate::config::Config;
+use crate::config::{Config, SEEK_TIMEOUT};
 use crate::effect::{Effect, Effects, Event};
 use crate::groups::{FullScouts, Group};
 use crate::knowledge::Knowledge;
@@ -195,7 +195,7 @@ impl<V> Ctx<'_, V> {
         } else if self.gossip.sees_all() {
             self.config.recovery / 2
         } else {
-            self.config.seek
+            SEEK_TIMEOUT
         }
     }
 }

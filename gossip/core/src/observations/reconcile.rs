@@ -17,6 +17,7 @@ use super::digest::Span;
 use super::summary::measured_at;
 use super::{Added, Observations, Rank, Taken, stamp};
 use crate::clocks::ahead_of;
+use crate::config::OBSERVATION_SAVE_INTERVAL;
 use crate::exchange::MIN_EXCHANGE_BUDGET;
 use crate::timers::Timer;
 use crate::{Gossip, Output};
@@ -290,9 +291,9 @@ impl Gossip {
     pub(crate) fn set_save(&mut self, now: Time) {
         if self.table.unsaved() > 0 {
             let delay = if self.table.has_unsaved_news {
-                self.config.save_period
+                OBSERVATION_SAVE_INTERVAL
             } else {
-                self.config.save_period.max(RENEWAL_SAVE_DELAY)
+                OBSERVATION_SAVE_INTERVAL.max(RENEWAL_SAVE_DELAY)
             };
             self.timers.set_sooner(Timer::Save, now + delay);
         }

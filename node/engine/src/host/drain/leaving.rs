@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use starling_wire::{JobSpec, Time};
 
+use crate::config::LEAVE_TIMEOUT;
 use crate::context::Ctx;
 use crate::effect::{Event, EventKind};
 use crate::host::Host;
@@ -101,8 +102,7 @@ impl Host {
             let of = |spec: &JobSpec| Duration::from_millis(spec.grace_ms.into());
             grace = grace.max(self.spec(&task.job).map_or(grace, |spec| of(&spec)));
         }
-        self.drain
-            .limit_leave(ctx.now + grace + ctx.config.leave_deadline);
+        self.drain.limit_leave(ctx.now + grace + LEAVE_TIMEOUT);
     }
 
     /// Returns true once, when the shutdown times out or is complete: all results are acknowledged and the other owners

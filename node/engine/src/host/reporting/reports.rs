@@ -8,6 +8,7 @@ use starling_wire::{Epoch, Health, Load, NodeId, Outcome, TaskId, Time};
 
 use super::routing::is_reachable;
 use crate::audit::{checksum, stride};
+use crate::config::RESEND_DELAY;
 use crate::context::Ctx;
 use crate::effect::Effect;
 use crate::host::Host;
@@ -81,7 +82,7 @@ impl Host {
                 ctx.send(owner, JobMessage::Found(vec![(task, held.epoch)]));
             }
             batch.push(report);
-            let again = ctx.now + ctx.config.resend;
+            let again = ctx.now + RESEND_DELAY;
             self.reporting
                 .schedule_resend(task, &mut held.delivery, again);
             self.reporting.ensure_sweep(ctx.now + audit_timeout(ctx));
@@ -133,7 +134,7 @@ impl Host {
             // No owner has collected the result within the retention period.
             self.forget(task, ctx);
         } else {
-            let again = ctx.now + ctx.config.resend;
+            let again = ctx.now + RESEND_DELAY;
             self.reporting
                 .schedule_resend(task, &mut held.delivery, again);
         }

@@ -8,6 +8,7 @@ use starling_wire::replicas::{Acting, MAX_OWNERS, MAX_REPLICAS_PER_MESSAGE};
 use starling_wire::{JobId, NodeId, Outcome, TaskId};
 
 use super::reports::audit_timeout;
+use crate::config::RESEND_DELAY;
 use crate::context::Ctx;
 use crate::declared::name_of;
 use crate::host::Host;
@@ -72,7 +73,7 @@ impl Host {
                 // If all owners of the later term are gone, only this one can learn of the tasks.
                 let is_abandoned = !entry.owners.iter().any(|owner| ctx.is_alive(owner));
                 // Until a handover has reached the new owner, each of the two names the other.
-                let is_repeated = is_asked && ctx.now < entry.redirected + ctx.config.resend;
+                let is_repeated = is_asked && ctx.now < entry.redirected + RESEND_DELAY;
                 if (is_abandoned || (is_asked && item.actor != from))
                     && !is_repeated
                     && ctx.is_alive(&item.actor)

@@ -13,6 +13,7 @@ use starling_wire::{Epoch, JobId, JobSpec, NodeId, Outcome, TaskId, Time};
 
 use super::hold_requests::is_displaced;
 use super::holds::{Hold, HoldStage, after};
+use crate::config::RESEND_DELAY;
 use crate::context::Ctx;
 use crate::demand::Demand;
 use crate::groups::MAX_PREEMPTIBLE;
@@ -295,7 +296,7 @@ impl Host {
             .filter_map(|task| Some((task, self.held.get(&task)?.epoch)));
         let tasks: Vec<(TaskId, Epoch)> = placements.collect();
         hold.stage = HoldStage::Asking(owner, project.to_owned(), tasks.clone());
-        hold.deadline = Some(ctx.now + ctx.config.resend);
+        hold.deadline = Some(ctx.now + RESEND_DELAY);
         ctx.send(
             owner,
             SharingMessage::Yield {

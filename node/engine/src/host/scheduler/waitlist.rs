@@ -14,6 +14,7 @@ use starling_wire::sharing::SharingMessage;
 use starling_wire::{NodeId, Time};
 
 use super::offers::Offer;
+use crate::config::{PROBE_TIMEOUT, RESEND_DELAY};
 use crate::context::Ctx;
 use crate::demand::{Demand, sends_terms, to_wire};
 use crate::host::Host;
@@ -149,7 +150,7 @@ impl Host {
             let offer = Offer::new(
                 waiter.demand,
                 tasks.max(1),
-                ctx.reply_deadline(ctx.config.probe_timeout),
+                ctx.reply_deadline(PROBE_TIMEOUT),
             );
             self.scheduler.offers.insert(waiter.owner, offer);
             free = self.capacity_for(None, priority, ctx);
@@ -241,12 +242,12 @@ impl Host {
             let offer = Offer::new(
                 waiter.demand,
                 MAX_OFFERED_TASKS,
-                ctx.reply_deadline(ctx.config.probe_timeout),
+                ctx.reply_deadline(PROBE_TIMEOUT),
             );
             return self.scheduler.offers.insert(waiter.owner, offer);
         }
         self.send_offer(&waiter, tasks, Some(limit), ctx);
-        let offer = Offer::new(waiter.demand.clone(), tasks, ctx.now + ctx.config.resend);
+        let offer = Offer::new(waiter.demand.clone(), tasks, ctx.now + RESEND_DELAY);
         self.scheduler.offers.insert(
             waiter.owner,
             offer.contested(free.resources, limit.is_none()),

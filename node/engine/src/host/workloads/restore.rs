@@ -6,6 +6,7 @@ use std::sync::Arc;
 use starling_wire::job::Partition;
 use starling_wire::{Epoch, JobId, JobSpec, Outcome, TaskId, Time, codec};
 
+use crate::config::COLD_START_DELAY;
 use crate::context::Ctx;
 use crate::effect::Effect;
 use crate::epoch;
@@ -92,7 +93,7 @@ impl Host {
             let stage = Stage::restored(held);
             if held.is_none() {
                 self.workloads
-                    .add_interrupted(task, ctx.now + ctx.config.cold_start);
+                    .add_interrupted(task, ctx.now + COLD_START_DELAY);
             }
             let spec = specs.get(&task.job);
             self.jobs

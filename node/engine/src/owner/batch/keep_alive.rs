@@ -9,6 +9,7 @@ use starling_wire::batch::BatchMessage;
 use starling_wire::{JobId, NodeId, SpecError, Time};
 
 use super::check_active;
+use crate::config::RESEND_DELAY;
 use crate::context::Ctx;
 use crate::effect::{CommandError, Reply};
 use crate::input::Target;
@@ -120,7 +121,7 @@ impl Owner {
         };
         let is_expired = deadline <= ctx.now;
         let next = if is_expired {
-            ctx.now + ctx.config.resend
+            ctx.now + RESEND_DELAY
         } else {
             deadline
         };

@@ -9,6 +9,7 @@ use starling_wire::{Epoch, JobId, Launch, NodeId, Outcome, TaskId};
 
 use super::check_active;
 use crate::batch::OpenOffer;
+use crate::config::{RESEND_DELAY, RETRY_RESET_TIME};
 use crate::context::Ctx;
 use crate::effect::{CommandError, Reply};
 use crate::job::{Offered, TaskState};
@@ -163,7 +164,7 @@ impl Owner {
             }
         }
         self.timers
-            .set(ctx.now + ctx.config.resend, Timer::Offer(id, epoch));
+            .set(ctx.now + RESEND_DELAY, Timer::Offer(id, epoch));
     }
 
     /// Handles the end of a placement of a job with offers. A launch ends its task, whatever the outcome.
@@ -186,11 +187,11 @@ impl Owner {
         if was_interrupted && task.attempts == 0 {
             task.retire_placement(from, "its offer was not used".to_owned(), ctx.now);
             // The host refuses the task until this end has been acknowledged.
-            let pause = ctx.config.resend / 10;
+            let pause = RESEND_DELAY / 10;
             task.cancel_withdrawal();
             return self.reschedule(id, pause, ctx);
         }
-        task.end_attempt(ran, ctx.config.retry_reset, false);
+        task.end_attempt(ran, RETRY_RESET_TIME, false);
         task.launch();
         let (state, outcome) = match (preemption, outcome) {
             (_, outcome) if outcome.is_success() => (TaskState::Succeeded, outcome),

@@ -9,6 +9,7 @@ use starling_wire::job::{Partition, Reconcile};
 use starling_wire::replicas::{JobReplica, TaskEnd, TaskReplica};
 use starling_wire::{Epoch, JobId, JobSpec, NodeId, Outcome, Restart, TaskId, Time};
 
+use crate::config::{RESEND_DELAY, TAKEOVER_DELAY};
 use crate::context::Ctx;
 use crate::effect::EventKind;
 use crate::invariant::{invariant, violated};
@@ -181,7 +182,7 @@ impl Owner {
             return Note::Halt;
         }
         let generation = task.generation() + 1;
-        let (returned, delay) = (&mut self.liveness.returned, ctx.config.resend / 2);
+        let (returned, delay) = (&mut self.liveness.returned, RESEND_DELAY / 2);
         if !returned.confirm(from, id, epoch, delay, ctx.now) {
             return Note::Wait;
         }
@@ -244,7 +245,7 @@ impl Owner {
     /// and reschedules the tasks that are not reported.
     pub(in crate::owner) fn reopen(&mut self, id: JobId, tasks: &[u32], ctx: &mut Ctx<'_>) {
         // The host of a running instance repeats its report within this time.
-        let pause = ctx.config.resend * 2 + ctx.config.takeover;
+        let pause = RESEND_DELAY * 2 + TAKEOVER_DELAY;
         self.reopen_after(id, tasks, pause, ctx);
     }
 

@@ -11,6 +11,7 @@ use starling_wire::{JobId, NodeId, Scale, codec};
 
 use super::actions::{has_lost_grantors, next_after};
 use super::{Next, Pass, Wait, is_holder, other_holders};
+use crate::config::SEEK_TIMEOUT;
 use crate::context::Ctx;
 use crate::declared::name_of;
 use crate::effect::EventKind;
@@ -200,7 +201,7 @@ impl Owner {
         let search = if gossip.sees_all() {
             Duration::ZERO
         } else {
-            ctx.config.seek
+            SEEK_TIMEOUT
         };
         if waited < timeout.max(ctx.config.audit * 3) + search + STAGGER * turn
             || gossip.my_fixed().storage_fault.is_some()

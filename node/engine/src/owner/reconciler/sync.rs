@@ -11,6 +11,7 @@ use starling_wire::replicas::MAX_OWNERS;
 use starling_wire::{JobId, NodeId};
 
 use super::{is_holder, other_holders};
+use crate::config::REPLICATION_TIMEOUT;
 use crate::context::Ctx;
 use crate::declared::{Key, name_of};
 use crate::effect::{Effect, Event, EventKind, Reply};
@@ -303,7 +304,7 @@ impl Owner {
             }
         }
         self.timers.set(
-            ctx.reply_deadline(ctx.config.copy_wait),
+            ctx.reply_deadline(REPLICATION_TIMEOUT),
             Timer::Declaration(request),
         );
     }

@@ -6,6 +6,7 @@ use starling_wire::jobs::JobMessage;
 use starling_wire::replicas::MAX_REPLICAS_PER_MESSAGE;
 use starling_wire::{JobId, NodeId, TaskId};
 
+use crate::config::RESEND_DELAY;
 use crate::context::Ctx;
 use crate::input::Target;
 use crate::invariant::{invariant, violated};
@@ -18,7 +19,7 @@ impl Owner {
     /// Sends the queued changes to each peer that has acknowledged its last message.
     pub(crate) fn send_copies(&mut self, ctx: &mut Ctx<'_>) {
         let replicator = &mut self.replication.replicator;
-        let again = ctx.now + ctx.config.resend;
+        let again = ctx.now + RESEND_DELAY;
         for to in replicator.take_unsent() {
             let is_worth_trying =
                 self.replication.co_owners.contains(&to) || ctx.gossip.has_route(&to);
@@ -107,7 +108,7 @@ impl Owner {
             if owing.contains(&id) && (announces || rolls_back) {
                 // The peer has newer state: these results may already be announced, or the update may be complete.
                 self.replication.replicator.hold_back(from, id, news.tasks);
-                let again = ctx.now + ctx.config.resend;
+                let again = ctx.now + RESEND_DELAY;
                 self.timers.set(again, Timer::Copy(from, seq));
             } else if is_owner {
                 self.commit(id, &news.tasks, ctx);

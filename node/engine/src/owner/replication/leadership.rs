@@ -7,6 +7,7 @@ use starling_wire::jobs::JobMessage;
 use starling_wire::replicas::{Acting, JobReplica, MAX_OWNERS};
 use starling_wire::{JobId, NodeId, TaskId};
 
+use crate::config::TAKEOVER_DELAY;
 use crate::context::Ctx;
 use crate::invariant::{invariant, violated};
 use crate::job::{Job, Role, Takeover, TaskState};
@@ -121,7 +122,7 @@ impl Owner {
         job.begin_term(ctx.me, 0);
         // The job did not come back by a handover, so another one is no loop.
         self.replication.unrouted.remove(&id);
-        let mut pause = ctx.config.takeover;
+        let mut pause = TAKEOVER_DELAY;
         if ctx.gossip.member_count() > MAX_BROADCAST {
             // The hosts are not notified, and must detect the owner's failure themselves.
             pause += ctx.config.gossip.watch_after * 4;
@@ -139,7 +140,7 @@ impl Owner {
             from: None,
             grace: Duration::ZERO,
         };
-        self.act_for(id, Some(takeover), ctx.config.takeover, ctx);
+        self.act_for(id, Some(takeover), TAKEOVER_DELAY, ctx);
         self.announce(&[id], ctx);
     }
 
@@ -238,7 +239,7 @@ impl Owner {
     fn schedule_stops(&mut self, tasks: Vec<TaskId>, ctx: &Ctx<'_>) {
         for id in tasks {
             self.timers
-                .set(ctx.reply_deadline(ctx.config.takeover), Timer::Stopped(id));
+                .set(ctx.reply_deadline(TAKEOVER_DELAY), Timer::Stopped(id));
         }
     }
 

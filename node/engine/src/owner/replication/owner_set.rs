@@ -13,6 +13,7 @@ use starling_wire::replicas::MAX_OWNERS;
 use starling_wire::{JobId, JobSpec, NodeId, NodeStatic};
 
 use super::admins::{admins_of, available_admins};
+use crate::config::{REPLACE_OWNER_DELAY, TAKEOVER_DELAY};
 use crate::context::Ctx;
 use crate::invariant::{invariant, violated};
 use crate::job::Job;
@@ -108,9 +109,7 @@ impl Owner {
             });
             if !self.is_gone(peer, ctx) {
                 self.replication.mark_present(&peer);
-            } else if self.replication.mark_absent(peer, ctx.now) + ctx.config.replace_owner
-                <= ctx.now
-            {
+            } else if self.replication.mark_absent(peer, ctx.now) + REPLACE_OWNER_DELAY <= ctx.now {
                 unfit.insert(peer);
             }
             if goes {
@@ -344,7 +343,7 @@ impl Owner {
 
     /// Pauses a job's placement, because another owner may be about to act for it.
     pub(in crate::owner) fn hold_placing(&mut self, id: JobId, ctx: &Ctx<'_>) {
-        let until = ctx.reply_deadline(ctx.config.takeover);
+        let until = ctx.reply_deadline(TAKEOVER_DELAY);
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
         };

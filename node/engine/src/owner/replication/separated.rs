@@ -11,6 +11,7 @@ use starling_wire::jobs::JobMessage;
 use starling_wire::update::Versions;
 use starling_wire::{NodeId, Time};
 
+use crate::config::REPLACE_OWNER_DELAY;
 use crate::context::Ctx;
 use crate::epoch::is_later_term;
 use crate::job::Job;
@@ -139,7 +140,7 @@ impl Owner {
     /// owners merge first, and lets hosts detect the dead ones.
     fn seek_hosts(&mut self, ctx: &mut Ctx<'_>) {
         let arrivals = &mut self.replication.search.arrivals;
-        let due = arrivals.extract_if(.., |_, at| ctx.now.since(*at) >= ctx.config.replace_owner);
+        let due = arrivals.extract_if(.., |_, at| ctx.now.since(*at) >= REPLACE_OWNER_DELAY);
         let nodes: Vec<NodeId> = due.map(|it| it.0).filter(|it| ctx.is_alive(it)).collect();
         for node in nodes {
             // The first question may have been lost, or have preceded a takeover.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use starling_wire::{JobId, NodeId};
 
+use crate::config::REPLICATION_TIMEOUT;
 use crate::context::Ctx;
 use crate::effect::{Effect, Reply};
 use crate::input::RequestId;
@@ -54,7 +55,7 @@ impl Owner {
     ) {
         if self.jobs.get(&id).is_some_and(|job| job.owners.len() > 1) {
             self.timers
-                .set(ctx.reply_deadline(ctx.config.copy_wait), Timer::Submit(id));
+                .set(ctx.reply_deadline(REPLICATION_TIMEOUT), Timer::Submit(id));
         }
         self.replication.submits.insert(id, request);
     }
@@ -112,7 +113,7 @@ impl Owner {
             return self.acknowledge(id, ctx);
         }
         self.timers
-            .set(ctx.reply_deadline(ctx.config.copy_wait), Timer::Submit(id));
+            .set(ctx.reply_deadline(REPLICATION_TIMEOUT), Timer::Submit(id));
         let late: Vec<NodeId> = job
             .owners
             .iter()

@@ -12,6 +12,7 @@ use starling_wire::{Epoch, JobId, Load, NodeId, TaskId};
 
 use super::Placer;
 use super::pending_claims::PendingClaim;
+use crate::config::{CLAIM_TRIES, RESEND_DELAY};
 use crate::context::{Ctx, as_candidate};
 use crate::demand::need_of;
 use crate::effect::{Event, EventKind};
@@ -212,7 +213,7 @@ impl Placer<'_> {
             return violated!("cannot send a claim for {}: unknown job", claim.job);
         };
         self.timers
-            .set(ctx.now + ctx.config.resend, Timer::Claim(request));
+            .set(ctx.now + RESEND_DELAY, Timer::Claim(request));
         if !ctx.proofs.is_authorized(job.id, ctx.gossip) {
             // The claim times out, unless an admin signs the job until then.
             return;
@@ -357,7 +358,7 @@ impl Owner {
         }
         // A stalled link delivers the claim later, so another claim would start the tasks twice.
         let stall = ctx.gossip.failure_timeout(&claim.node).unwrap_or_default();
-        if claim.tries < ctx.config.claim_tries || ctx.config.resend * claim.tries < stall {
+        if claim.tries < CLAIM_TRIES || RESEND_DELAY * claim.tries < stall {
             claim.tries += 1;
             self.placer().send_claim(request, &claim, ctx);
             self.scheduler.claims.insert(request, claim);

@@ -18,6 +18,7 @@ use super::explain::describe_capacity;
 use super::holds::HoldKey;
 use super::offers::offer_decision;
 use super::{Placer, Scheduler};
+use crate::config::PROBE_TIMEOUT;
 use crate::context::{Ctx, as_candidate};
 use crate::demand::{need_of, terms_of};
 use crate::invariant::invariant;
@@ -296,7 +297,7 @@ impl Placer<'_> {
         let holds = self.scheduler.holds.of_job(key.job);
         // The first answers would otherwise get all members.
         let is_awaited = holds.clone().any(|(_, hold)| {
-            let timeout = ctx.config.probe_timeout + ctx.gossip.longest_round_trip();
+            let timeout = PROBE_TIMEOUT + ctx.gossip.longest_round_trip();
             hold.state.is_none() && hold.is_younger(timeout, ctx.now)
         });
         let holds = holds.filter_map(|(key, hold)| Some((*key, hold.confirmed()?, hold.tasks)));

@@ -16,6 +16,7 @@ use starling_wire::{Epoch, JobId, NodeId, TaskId, Time};
 use super::explain::describe_capacity;
 use super::search::draw_scouts;
 use super::{Placer, Scheduler};
+use crate::config::RESEND_DELAY;
 use crate::context::Ctx;
 use crate::context::as_candidate;
 use crate::demand::{named_demand_of, need_of, to_wire};
@@ -204,7 +205,7 @@ impl Placer<'_> {
 
     /// Blocks a job for all of whose waiting tasks others are being preempted.
     pub(super) fn await_victims(&mut self, key: QueueKey, ctx: &Ctx<'_>) {
-        let blocked = self.scheduler.queue.block(key, ctx.config.resend, ctx.now);
+        let blocked = self.scheduler.queue.block(key, RESEND_DELAY, ctx.now);
         self.timers.set(blocked.until, Timer::Blocked(key.job));
         let capacity = self
             .jobs
@@ -260,7 +261,7 @@ impl Placer<'_> {
                 .into(),
             );
         }
-        let deadline = ctx.now + ctx.config.resend / 2;
+        let deadline = ctx.now + RESEND_DELAY / 2;
         self.timers.set(deadline, Timer::Victims(id));
         let search = Search {
             request,

@@ -18,6 +18,7 @@ use super::explain;
 use super::selector::Selector;
 use super::volumes::Binding;
 use super::{Placer, Scheduler};
+use crate::config::PROBE_TIMEOUT;
 use crate::context::{Ctx, as_candidate};
 use crate::demand::need_of;
 use crate::invariant::{invariant, violated};
@@ -160,7 +161,7 @@ impl Placer<'_> {
             asked: asked.map(|candidate| candidate.node).collect(),
             plan,
             is_asked: ctx.config.policy.live && !is_current,
-            deadline: ctx.reply_deadline(ctx.config.probe_timeout),
+            deadline: ctx.reply_deadline(PROBE_TIMEOUT),
             answers: BTreeMap::new(),
             reasons: BTreeMap::new(),
             excluded,

@@ -13,6 +13,7 @@ use starling_wire::jobs::CandidateNode;
 use starling_wire::{JobId, JobSpec, NodeId};
 
 use super::{Placer, Scheduler};
+use crate::config::PROBE_TIMEOUT;
 use crate::context::{Ctx, as_candidate};
 use crate::demand::{demand_of, find_message, need_of};
 use crate::groups::{Scouts, view_is_partial};
@@ -103,7 +104,7 @@ impl Placer<'_> {
         };
         self.ask_scouts(request, search, spec, &scouts, ctx);
         if self.scheduler.searches.contains_key(&request) {
-            let deadline = ctx.reply_deadline(ctx.config.probe_timeout);
+            let deadline = ctx.reply_deadline(PROBE_TIMEOUT);
             self.timers.set(deadline, Timer::Search(request));
         }
         true

@@ -16,6 +16,7 @@ use starling_wire::update::Order;
 use starling_wire::{Epoch, JobId, JobSpec, NodeId, TaskId, Time, Update};
 
 use super::reports::Note;
+use crate::config::RESEND_DELAY;
 use crate::context::Ctx;
 use crate::demand::need_of;
 use crate::effect::{CommandError, EventKind, Reply};
@@ -529,7 +530,7 @@ impl Owner {
         }
         if matches!(entry.stage, Stage::Withdrawn(at) if at <= ctx.now) {
             ctx.send(entry.node, JobMessage::Halt(vec![(id, entry.old.epoch)]));
-            entry.stage = Stage::Withdrawn(ctx.now + ctx.config.resend);
+            entry.stage = Stage::Withdrawn(ctx.now + RESEND_DELAY);
         }
         self.workloads.moves.all.insert(id, entry);
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
 use starling_wire::{Epoch, JobId, NodeId, TaskId};
 
+use crate::config::RESEND_DELAY;
 use crate::context::Ctx;
 use crate::effect::{CommandError, Event, EventKind, Reply};
 use crate::input::Target;
@@ -99,7 +100,7 @@ impl Owner {
                 if let Some(node) = node {
                     ctx.send(node, JobMessage::Halt(vec![(task_id, epoch)]));
                 }
-                self.schedule_halts(id, ctx.config.resend, ctx);
+                self.schedule_halts(id, RESEND_DELAY, ctx);
             }
         }
         if matches!(target, Target::Job(_)) {
@@ -225,7 +226,7 @@ impl Owner {
                 ctx.send(node, JobMessage::Halt(chunk.to_vec()));
             }
         }
-        self.schedule_halts(id, next.min(ctx.config.resend), ctx);
+        self.schedule_halts(id, next.min(RESEND_DELAY), ctx);
     }
 
     /// Schedules the sending of halts, unless it is already scheduled.

@@ -8,6 +8,7 @@ use starling_units::Backoff;
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::{Epoch, NodeId, Outcome, Restart, TaskId};
 
+use crate::config::{RESEND_DELAY, RETRY_RESET_TIME};
 use crate::context::Ctx;
 use crate::effect::EventKind;
 use crate::invariant::{invariant, violated};
@@ -153,7 +154,7 @@ impl Owner {
         );
         let pause = match self.workloads.moves.reason(id, task.epoch) {
             // Its node may be the best place again, but refuses the task until its end has been acknowledged.
-            Some(super::moves::MoveReason::Stopped) => ctx.config.resend / 2,
+            Some(super::moves::MoveReason::Stopped) => RESEND_DELAY / 2,
             _ => Duration::from_millis(100 * u64::from(task.moves)).min(MAX_MOVE_DELAY),
         };
         task.release_placement(from, detail, ctx.now);
@@ -190,7 +191,7 @@ impl Owner {
         };
         let was_stable = task.ready_since.is_some() && ran >= watch;
         let is_clean_exit = state == TaskState::Succeeded && was_stable;
-        task.end_attempt(ran, ctx.config.retry_reset, is_clean_exit);
+        task.end_attempt(ran, RETRY_RESET_TIME, is_clean_exit);
         if !task.halting && !matches!(outcome, Outcome::NotStarted(_)) {
             task.note_exit();
         }

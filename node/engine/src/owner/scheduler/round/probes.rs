@@ -5,6 +5,7 @@ use starling_placement::{NodeLoad, best};
 use starling_wire::NodeId;
 
 use super::{MAX_HOST_PROBES, ProbeReply, Round, answers};
+use crate::config::PROBE_TIMEOUT;
 use crate::context::Ctx;
 use crate::demand::{need_of, send_probe};
 use crate::invariant::violated;
@@ -140,7 +141,7 @@ impl Placer<'_> {
             return false;
         }
         let demand = job.demand();
-        round.deadline = ctx.reply_deadline(ctx.config.probe_timeout);
+        round.deadline = ctx.reply_deadline(PROBE_TIMEOUT);
         self.timers.set(round.deadline, Timer::Round(request));
         self.counters.probes += more.len() as u64;
         for node in more {

@@ -8,6 +8,7 @@ use starling_placement::select::Purpose;
 use starling_wire::declared::DeclaredMessage;
 use starling_wire::{JobId, NodeId};
 
+use crate::config::RESEND_DELAY;
 use crate::context::{Ctx, as_candidate};
 use crate::demand::need_of;
 use crate::owner::Owner;
@@ -59,7 +60,7 @@ impl Owner {
             return;
         };
         // Scouts do not know which hosts have the content.
-        (job.prefetch.next_request, job.asks_hosts) = (ctx.now + ctx.config.resend, true);
+        (job.prefetch.next_request, job.asks_hosts) = (ctx.now + RESEND_DELAY, true);
         for host in hosts {
             job.prefetch.hosts.insert(*host, false);
             let proofs = Vec::from_iter(ctx.proofs.issue_to_host(job, *host, ctx.now, ctx.gossip));
