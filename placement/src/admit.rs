@@ -11,7 +11,6 @@ use crate::learn::{Colocation, Sensed};
 use crate::resources::Resources;
 
 /// The state of a host, as far as admission depends on it. `P` is the caller's type for a host port.
-#[non_exhaustive]
 pub struct HostState<'a, P> {
     /// Resources that the requesting owner may reserve.
     pub free: Resources,
@@ -37,7 +36,6 @@ pub struct HostState<'a, P> {
 
 /// A job that has a task on a host. Names are `PROJECT/NAME`, or `NAME` outside a project.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Neighbour<'a> {
     /// The job's name.
     pub name: String,
@@ -74,7 +72,6 @@ impl<P> HostState<'_, P> {
 
 /// The result of [`admit`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Admission {
     /// The host accepts up to this many such tasks, at least one.
     Accept(u32),
@@ -94,7 +91,6 @@ impl Admission {
 
 /// The reason for a rejection. If several apply, [`admit`] returns the first in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Rejection {
     /// The host refuses all new tasks.
     Draining,

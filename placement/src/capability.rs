@@ -5,7 +5,6 @@ use crate::constraint::{Constraint, Operator};
 
 /// A feature of a node, and the label that announces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Capability {
     /// The label's key.
     pub label: &'static str,

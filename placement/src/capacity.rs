@@ -6,7 +6,6 @@ use crate::resources::Resources;
 
 /// Capacity that tasks can reserve on one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Capacity {
     /// CPU, memory and disk.
     pub resources: Resources,

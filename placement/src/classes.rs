@@ -179,7 +179,3 @@ pub struct CellEstimate {
     /// Number of observations, above 0.
     pub count: f64,
 }
-
-/// The former name of [`CellEstimate`].
-#[deprecated = "renamed to `CellEstimate`"]
-pub type Known = CellEstimate;

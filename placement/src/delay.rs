@@ -13,11 +13,9 @@ const DELAY_FRACTION: f64 = 0.25;
 const MAX_DELAY: Duration = Duration::from_secs(120);
 
 /// The observations that each of two platforms needs before a task waits: three, less some ageing.
-#[doc(hidden)]
 pub const MIN_RUNS: f64 = 2.5;
 
 /// Whether the 80% interval of one speed lies above that of another.
-#[doc(hidden)]
 pub fn is_clearly_faster(one: &Speed, other: &Speed) -> bool {
     libm::log(one.relative / other.relative) > 1.28 * (one.deviation + other.deviation)
 }

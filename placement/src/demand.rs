@@ -12,7 +12,6 @@ use crate::resources::Resources;
 /// The terms on which a task shares a host with others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Terms {
     /// The task's priority.
     #[serde(rename = "p")]
@@ -45,7 +44,6 @@ impl Terms {
 
 /// The requirements of one task. `P` is the caller's type for a host port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Demand<'a, P> {
     /// Resources that the task reserves.
     pub resources: Resources,

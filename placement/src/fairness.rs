@@ -152,7 +152,6 @@ impl Share {
 
 /// A project that waits for capacity on a host.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Bidder {
     /// The project's last bid.
     pub bid: Share,

@@ -83,7 +83,6 @@ pub(crate) fn required(constraint: &Constraint) -> Option<(&str, u32)> {
 
 /// An item, or a fraction of one, that is assigned to a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AssignedItem {
     /// The resource's name.
     #[serde(rename = "r")]

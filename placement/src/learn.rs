@@ -26,17 +26,14 @@ mod features;
 mod fill;
 mod floor;
 mod gauss;
-#[doc(hidden)]
 pub mod input;
 mod learned;
 mod matrix;
 mod model;
 mod pairs;
 mod prior;
-#[doc(hidden)]
 pub mod requests;
 mod search;
-#[doc(hidden)]
 pub mod stalls;
 mod twoway;
 

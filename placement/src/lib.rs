@@ -16,7 +16,6 @@ mod capability;
 mod capacity;
 pub mod classes;
 mod compact;
-mod compat;
 pub mod constraint;
 pub mod decision;
 pub mod delay;
@@ -36,18 +35,15 @@ mod priority;
 pub mod quota;
 pub mod resources;
 pub mod sample;
-#[doc(hidden)]
 pub mod select;
 pub mod site;
 pub mod sizing;
-#[doc(hidden)]
 pub mod subnet;
 
 pub use admit::{Admission, HostState, Neighbour, Rejection, admit};
 pub use capability::Capability;
 pub use capacity::Capacity;
 pub use classes::{CellEstimate, ClassId, Classes, Company, Contention, Mix, PRIOR, Speed};
-pub use compat::*;
 pub use constraint::{
     CONTAINERS_LABEL, Constraint, ConstraintError, Operator, VMS_EMULATED, VMS_KVM, VMS_LABEL,
 };
@@ -62,6 +58,3 @@ pub use plan::{Answer, Plan, Rule, best, plan, share};
 pub use policy::{Policy, PolicyError};
 pub use priority::{Priority, PriorityError};
 pub use resources::{Excess, Pressure, RESOURCES, Resources};
-
-#[allow(deprecated)]
-pub use classes::Known;

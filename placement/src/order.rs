@@ -28,7 +28,6 @@ const MAX_OVERTAKEN: u32 = 64;
 ///
 /// `T` is the caller's type for a time, and `J` for a job ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct QueueKey<T, J> {
     priority: Reverse<Priority>,
     /// Submission time.
@@ -55,7 +54,6 @@ impl<T, J> QueueKey<T, J> {
 
 /// The jobs that wait for capacity, in the order of their turns. A small job does not wait for all tasks of a large one.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct RoundRobin<K> {
     last: u64,
     order: BTreeMap<u64, K>,
@@ -114,7 +112,6 @@ impl<K: Copy + Ord> RoundRobin<K> {
 
 /// The waiting tasks of one job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Backlog<K> {
     /// The job.
     pub key: K,
@@ -137,7 +134,6 @@ impl<K> Backlog<K> {
 
 /// The result of [`deal`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Deal<K> {
     /// The jobs that get capacity, in turn order, each with its number of tasks.
     pub shares: Vec<(K, u32)>,
@@ -199,7 +195,6 @@ pub fn deal<K: Copy>(
 
 /// An entry of a [`Waitlist`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Waiter<O, D> {
     /// The owner that waits.
     pub owner: O,
@@ -217,7 +212,6 @@ pub struct Waiter<O, D> {
 /// Entries with fewer waiting tasks go first: a job finishes with its last task, so a job that is almost placed
 /// should not wait for one that is just starting. `O` identifies an owner, and `D` is a demand.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Waitlist<O, D>(VecDeque<Waiter<O, D>>);
 
 impl<O, D> Default for Waitlist<O, D> {

@@ -276,10 +276,6 @@ fn allowed(score: &FitScore, need: &Need<'_>) -> Option<f64> {
     score.within(need).is_ok().then(|| score.total())
 }
 
-/// The former name of [`CachedNode`].
-#[deprecated = "renamed to `CachedNode`"]
-pub type Known<'a, K> = CachedNode<'a, K>;
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

@@ -21,10 +21,6 @@ pub struct Policy {
     pub bounce: bool,
     /// Candidates are sampled in proportion to their capacity instead of uniformly.
     pub capacity: bool,
-    /// Has no effect: ties between candidates are always broken at random.
-    pub jitter: bool,
-    /// Has no effect: a node with free capacity always offers it to owners with waiting tasks.
-    pub stealing: bool,
 }
 
 impl Default for Policy {
@@ -37,8 +33,6 @@ impl Default for Policy {
             scouts: true,
             bounce: true,
             capacity: true,
-            jitter: true,
-            stealing: true,
         }
     }
 }
@@ -49,7 +43,7 @@ impl Default for Policy {
 pub struct PolicyError(String);
 
 /// The names of the parts.
-pub const NAMES: [&str; 9] = [
+pub const NAMES: [&str; 7] = [
     "classes",
     "contention",
     "cached",
@@ -57,9 +51,9 @@ pub const NAMES: [&str; 9] = [
     "scouts",
     "bounce",
     "capacity",
-    "jitter",
-    "stealing",
 ];
+/// Names that are accepted without an effect: ties are always broken at random, and free capacity is always offered.
+const INERT: [&str; 2] = ["-jitter", "-stealing"];
 
 impl Policy {
     fn part(&mut self, name: &str) -> Option<&mut bool> {
@@ -71,8 +65,6 @@ impl Policy {
             "scouts" => &mut self.scouts,
             "bounce" => &mut self.bounce,
             "capacity" => &mut self.capacity,
-            "jitter" => &mut self.jitter,
-            "stealing" => &mut self.stealing,
             _ => return None,
         })
     }
@@ -84,7 +76,10 @@ impl FromStr for Policy {
     /// Parses a list of parts to disable, such as `-classes,-bounce`. An empty string leaves all parts enabled.
     fn from_str(text: &str) -> Result<Self, PolicyError> {
         let mut policy = Self::default();
-        for word in text.split(',').filter(|word| !word.is_empty()) {
+        for word in text
+            .split(',')
+            .filter(|word| !word.is_empty() && !INERT.contains(word))
+        {
             let part = word.strip_prefix('-').and_then(|name| policy.part(name));
             *part.ok_or_else(|| PolicyError(word.to_owned()))? = false;
         }
@@ -113,6 +108,7 @@ mod tests {
     #[test]
     fn parts_are_disabled_by_name() {
         assert_eq!("".parse(), Ok(Policy::default()));
+        assert_eq!("-jitter,-live,-stealing".parse::<Policy>(), "-live".parse());
         for name in NAMES {
             let text = format!("-{name}");
             let policy: Result<Policy, _> = text.parse();

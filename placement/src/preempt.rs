@@ -11,7 +11,6 @@ const SLACK: u64 = 10_000;
 
 /// The cost of preempting tasks. Fields compare in declaration order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Cost {
     /// The highest priority among the victims.
     #[serde(rename = "p")]

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 /// The priority of a task. A task preempts only tasks of a lower priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "u8", into = "u8")]
-#[non_exhaustive]
 pub enum Priority {
     /// Runs in capacity that other tasks have reserved but do not use, and needs no quota.
     BestEffort,

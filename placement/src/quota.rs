@@ -13,7 +13,6 @@ const STEPS: u64 = 256;
 
 /// Tasks of one size that an owner runs or would like to run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Request {
     /// The tasks' priority.
     #[serde(rename = "p")]
@@ -78,7 +77,6 @@ pub fn divide(quota: &Amounts, owners: &[(&Amounts, &[Request])]) -> Vec<Amounts
 }
 
 /// An owner's part in preemption within a quota.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Precedence {
@@ -91,13 +89,11 @@ pub struct Precedence {
 }
 
 /// A priority, and the most that an owner's preemptible tasks of that priority may use. Repeating it preempts no more.
-#[doc(hidden)]
 pub type Ceiling = (Priority, Amounts);
 
 /// The next owner that must preempt tasks for waiting ones of a higher priority. `usage` is that of all owners.
 ///
 /// One owner preempts at a time, because whole tasks may free more than was asked for.
-#[doc(hidden)]
 pub fn next_ceiling(
     quota: &Amounts,
     mut usage: Amounts,

@@ -31,7 +31,6 @@ pub enum Purpose {
 
 /// The reason why a node is not used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum Exclusion {
     #[error("{0}")]
     Unfit(Miss),

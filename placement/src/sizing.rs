@@ -4,7 +4,6 @@
 //! CPU is in cores and time in seconds, except where another unit is stated.
 
 mod backlog;
-#[doc(hidden)]
 pub mod canary;
 mod deadline;
 mod layout;
@@ -22,7 +21,6 @@ pub use traffic::{Latencies, RequestCounts};
 use serde::{Deserialize, Serialize};
 
 /// A service that uses fewer cores than this is quiet. A high CPU weight keeps it fast, instead of a reservation.
-#[doc(hidden)]
 pub const QUIET: f64 = 0.1;
 
 /// Converts millicores to cores.
@@ -38,7 +36,6 @@ pub fn millis(cores: f64) -> u32 {
 
 /// An inclusive range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Bounds<T> {
     /// The least value.
     #[serde(rename = "l")]

@@ -6,7 +6,3 @@ mod orders;
 
 pub use account::{Account, LiveResults};
 pub use orders::{Unfit, faults, job};
-
-/// The former name of [`LiveResults`].
-#[deprecated = "renamed to `LiveResults`"]
-pub type Told = LiveResults;

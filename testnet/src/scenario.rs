@@ -60,8 +60,6 @@ use synthetic::Synthetic;
 pub use change::Change;
 pub use cluster::MOST_MACHINES;
 pub use error::{At, Complaint, FileLocation, ScenarioError};
-#[allow(deprecated)]
-pub use expect::BESIDES;
 pub use expect::{Expect, Expectation, Op};
 pub use starling_sim::cli::seed_range;
 
@@ -173,7 +171,6 @@ impl Scenario {
     }
 
     /// Refuses a snapshot, for a command or an option that needs generated machines and jobs.
-    #[doc(hidden)]
     pub fn refuse_snapshot(&self, user: &str) -> Result<(), ScenarioError> {
         self.synthetic(user).map(|_| ())
     }
@@ -362,7 +359,3 @@ fn seeds(root: &Table<'_>) -> Result<RangeInclusive<u64>, ScenarioError> {
         }
     }
 }
-
-/// The former name of [`FileLocation`].
-#[deprecated = "renamed to `FileLocation`"]
-pub type Within = FileLocation;

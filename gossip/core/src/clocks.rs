@@ -110,7 +110,6 @@ impl Gossip {
 
     /// The wall-clock time by which credentials expire: that of most admins, or this node's if no admin's is known. A
     /// clock that is well before `floor` counts only if all are.
-    #[doc(hidden)]
     pub fn admins_date(&self, now: Time, floor: Time) -> Time {
         let own = self.clock_ahead;
         let reports = self.clocks.reports.iter();
@@ -131,7 +130,6 @@ impl Gossip {
     }
 
     /// The time on a peer's clock, and whether it differs from this node's.
-    #[doc(hidden)]
     pub fn date_of(&self, node: &NodeId, now: Time) -> Option<(Time, bool)> {
         let ahead = self.clocks.reports.get(node)?.0;
         Some((

@@ -35,7 +35,6 @@ impl Gossip {
     }
 
     /// The end of the last stall in which peers may have marked this node dead.
-    #[doc(hidden)]
     pub const fn resumed(&self) -> Option<Time> {
         self.resumed
     }

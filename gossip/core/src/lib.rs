@@ -72,9 +72,6 @@ pub use starling_types::link::{
 pub use timeouts::is_metered;
 pub use view::{Member, MemberState};
 
-#[allow(deprecated)]
-pub use observations::Said;
-
 /// The gossip state machine of one node. See the crate's documentation.
 ///
 /// The driver must pass in each input immediately with the current time, carry out the outputs in order, and call

@@ -413,7 +413,6 @@ impl Gossip {
     }
 
     /// Sets the peers with which a call is open. Their links count as in use when the next link comes up.
-    #[doc(hidden)]
     pub fn set_calling(&mut self, peers: impl IntoIterator<Item = NodeId>) {
         self.links.calling = peers.into_iter().collect();
     }

@@ -312,7 +312,3 @@ impl Observations {
 #[cfg(test)]
 #[path = "observations/tests.rs"]
 mod tests;
-
-/// The former name of [`CellReport`].
-#[deprecated = "renamed to `CellReport`"]
-pub type Said = CellReport;

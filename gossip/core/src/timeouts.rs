@@ -80,7 +80,6 @@ impl Gossip {
     }
 
     /// Starts to measure a link, unless that has begun.
-    #[doc(hidden)]
     pub fn measure(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
         if !self
             .links

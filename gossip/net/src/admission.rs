@@ -42,7 +42,6 @@ pub trait AdmissionPolicy: Send + Sync {
 
 /// The relation of a peer to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Standing {
     /// The peer may connect.
     Member,
@@ -55,7 +54,6 @@ pub enum Standing {
 /// Why an introduction failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{reason}")]
-#[non_exhaustive]
 pub struct Rejection {
     /// A human-readable reason.
     pub reason: String,

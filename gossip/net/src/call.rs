@@ -37,7 +37,6 @@ const END: u32 = u32::MAX;
 const LENGTH: usize = 4;
 
 /// The byte stream of a call.
-#[doc(hidden)]
 pub trait CallIo: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Unpin + 'static> CallIo for T {}
@@ -45,7 +44,6 @@ impl<T: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Unpin + 'static> CallI
 type Stream = Box<dyn CallIo>;
 
 /// Makes a call over the two ends of a simulated stream. The future is the callee's side, and passes the call to `calls`.
-#[doc(hidden)]
 pub async fn call_over(
     [(from, near), (to, far)]: [(NodeId, Stream); 2],
     request: Vec<u8>,

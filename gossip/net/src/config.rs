@@ -82,7 +82,6 @@ pub enum NetEvent {
 
 /// How a link reaches its peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Route {
     /// One node dialed an address of the other.
     Direct,
@@ -94,7 +93,6 @@ pub enum Route {
 
 /// The state of the link to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PeerStatus {
     /// The node at the other end.
     pub peer: NodeId,
@@ -105,7 +103,6 @@ pub struct PeerStatus {
     /// The error at each address, if a dial has failed since the last link.
     pub error: Option<String>,
     /// The TCP addresses at which the peer may listen, that of the link first.
-    #[doc(hidden)]
     pub sockets: Vec<std::net::SocketAddr>,
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use libp2p::tcp::tokio::TcpStream;
 
 /// The ALPN protocol of those links.
-#[doc(hidden)]
 pub const LINK_PROTOCOL: &[u8] = b"starling-link/1";
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;

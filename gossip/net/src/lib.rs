@@ -59,16 +59,13 @@ mod streams;
 mod table;
 mod upgrade;
 
-#[doc(hidden)]
 pub use addr::tcp_socket;
 pub use addr::{check_addr, is_relay_addr};
 pub use admission::{AdmissionPolicy, Channel, Rejection, Standing};
 pub use call::{CallBytes, CallReply, CallStream, IncomingCall, MAX_CHUNK, MAX_REQUEST};
-#[doc(hidden)]
 pub use call::{CallIo, call_over};
 pub use config::{NetConfig, NetEvent, PeerStatus, Route};
 pub use dial_back::is_observed_addr;
-#[doc(hidden)]
 pub use divert::LINK_PROTOCOL;
 pub use error::NetError;
 pub use host::{HostPort, HostPortError};

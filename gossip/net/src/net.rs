@@ -57,7 +57,6 @@ pub async fn start(
 
 /// Whether connections are pinged, which measures them and closes those that have failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Pings {
     /// Both ends ping every 15 s.
     Enabled,
@@ -220,13 +219,11 @@ impl Net {
 
     /// Passes the incoming connections with [`crate::LINK_PROTOCOL`] to a function, which must not block. Only the first
     /// call has an effect.
-    #[doc(hidden)]
     pub fn divert_links(&self, divert: impl Fn(std::net::TcpStream) + Send + Sync + 'static) {
         self.diversion.get_or_init(|| Box::new(divert));
     }
 
     /// The peers with which a call is open, in either direction.
-    #[doc(hidden)]
     pub fn peers_with_calls(&self) -> Vec<NodeId> {
         self.stats.open_calls().keys().copied().collect()
     }

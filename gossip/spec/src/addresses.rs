@@ -12,7 +12,6 @@ pub const MAX_ADDRESSES: usize = 4;
 
 impl JobSpec {
     /// The job's floating addresses.
-    #[doc(hidden)]
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.constraints.iter().filter_map(subnet::required)
     }

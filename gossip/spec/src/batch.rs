@@ -18,7 +18,6 @@ const KEEP_ALIVE_MS: RangeInclusive<u64> = 1_000..=30 * 24 * 3_600_000;
 /// The batch settings of a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Batch {
     /// Maximum number of tasks that are placed at a time in the whole cluster. `None` is unlimited.
     #[serde(rename = "p", skip_serializing_if = "Option::is_none")]
@@ -55,7 +54,6 @@ impl Batch {
 /// The program that a framework runs in an offered task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Launch {
     /// Program and arguments. If empty, the job's command is used.
     #[serde(rename = "c", skip_serializing_if = "Vec::is_empty")]

@@ -69,7 +69,3 @@ pub fn problem_of_path(path: &str) -> Option<&'static str> {
         _ => None,
     })
 }
-
-/// The former name of [`CONTAINER_TASK_DIR`].
-#[deprecated = "renamed to `CONTAINER_TASK_DIR`"]
-pub const FOLDER_IN_CONTAINER: &str = CONTAINER_TASK_DIR;

@@ -23,7 +23,6 @@ const MAX_NAME: usize = 63;
 /// The steps of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Group {
     /// The init steps and sidecars, in the order in which they start.
     pub steps: Vec<Step>,
@@ -49,7 +48,6 @@ pub struct Group {
 /// An init step or a sidecar. Its files are in [`JobSpec::files`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Step {
     /// The name, which is unique in the job.
     pub name: String,

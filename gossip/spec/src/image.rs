@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 /// The result of looking an image name up in the cluster. The node that accepts the job fills it in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ResolvedImage {
     /// One image per CPU architecture. A node with another architecture looks the name up when it starts a task.
     #[serde(rename = "i", skip_serializing_if = "Vec::is_empty")]
@@ -25,7 +24,6 @@ impl ResolvedImage {
 /// One image, whichever tags it has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ImageId {
     /// The CPU architecture as images name it, for example `amd64`.
     #[serde(rename = "a")]
@@ -62,7 +60,6 @@ pub fn registry_host(image: &str) -> Option<&str> {
     (is_host && !["docker.io", "index.docker.io"].contains(&first)).then_some(first)
 }
 
-#[doc(hidden)]
 impl crate::Container {
     /// Whether its registry can have a newer image that a version of the job could record.
     pub fn follows_tag(&self) -> bool {

@@ -9,7 +9,6 @@ use crate::job::{JobSpec, MAX_COUNT, Restart};
 /// The source of a job's items. Exactly one field is set. The task with index N gets the Nth item.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Items {
     /// Numbers, in the syntax of [`Array`].
     #[serde(skip_serializing_if = "Option::is_none")]

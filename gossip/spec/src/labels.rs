@@ -21,20 +21,15 @@ pub const CLOCK_SYNC: &str = "clock-sync";
 /// The label of a node that can run the tasks of isolated projects: `all`, `processes` or `containers`.
 pub const ISOLATION: &str = "isolation";
 /// The label with the floating addresses of a node's ingress, separated by commas.
-#[doc(hidden)]
 pub const INGRESS_ADDRESS: &str = "ingress-address";
 /// The label that a worker must be granted to act as an ingress and get TLS keys. Admins have every label.
-#[doc(hidden)]
 pub const INGRESS_GRANT: &str = "ingress";
 /// The label with the socket addresses at which a node's ingress listens, separated by commas.
-#[doc(hidden)]
 pub const INGRESS_LISTENERS: &str = "ingress-listeners";
 
 /// The label of an admin node that has the program `git`, while a project follows a repository.
-#[doc(hidden)]
 pub const FOLLOWS: &str = "follows-repositories";
 /// The label with a node's state in an upgrade, after the beginning of the upgrade's hash.
-#[doc(hidden)]
 pub const UPGRADE: &str = "upgrade-state";
 
 /// The labels that describe the machine.
@@ -49,14 +44,12 @@ const MACHINE: [&str; 7] = [
 ];
 
 /// The labels that only announce a feature of the node's version.
-#[doc(hidden)]
 pub fn features() -> impl Iterator<Item = &'static str> {
     let capabilities = Capability::ALL.iter().map(|it| it.label);
     capabilities.chain([FOLLOWS, UPGRADE])
 }
 
 /// The labels that a healthy daemon sets itself.
-#[doc(hidden)]
 pub fn built_in() -> impl Iterator<Item = &'static str> {
     let derived = [INGRESS, INGRESS_LISTENERS, ISOLATION, SUBNETS_LABEL];
     features().chain(MACHINE).chain(derived)
@@ -66,7 +59,6 @@ pub fn built_in() -> impl Iterator<Item = &'static str> {
 const MAX_LABEL: usize = 63;
 
 /// Checks a label that a user gives a node. The error is a message for users.
-#[doc(hidden)]
 pub fn check(key: &str, value: &str) -> Result<(), String> {
     let remedy = "use KEY=VALUE, for example zone=attic";
     if key.is_empty() || value.is_empty() {

@@ -1,6 +1,5 @@
 //! The specification of a job as nodes store and send it: [`JobSpec`], its parts and its validation.
 
-#[doc(hidden)]
 pub mod addresses;
 pub mod after;
 pub mod batch;
@@ -11,14 +10,12 @@ mod error;
 pub mod group;
 pub mod health;
 mod image;
-#[doc(hidden)]
 pub use image::registry_host;
 pub mod items;
 pub mod job;
 pub mod labels;
 pub mod metric;
 mod mount;
-#[doc(hidden)]
 pub mod options;
 pub mod outcome;
 pub mod pipeline;
@@ -34,13 +31,10 @@ mod services;
 pub mod sharing;
 pub mod sizing;
 mod state;
-#[doc(hidden)]
 pub mod target_source;
 pub mod update;
-#[doc(hidden)]
 pub mod update_options;
 mod validate;
-#[doc(hidden)]
 pub mod version;
 pub mod vm;
 pub mod volume_copies;

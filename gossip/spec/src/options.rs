@@ -297,7 +297,6 @@ impl ContainerOptions {
 
 impl Container {
     /// The settings in the container's labels.
-    #[doc(hidden)]
     pub fn options(&self) -> ContainerOptions {
         ContainerOptions::of(&self.runtime.labels)
     }

@@ -15,7 +15,6 @@ use crate::job::{JobSpec, Restart};
 /// A job's relation to earlier jobs, in addition to [`JobSpec::after`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Pipeline {
     /// The jobs whose output files each task receives.
     #[serde(rename = "i", skip_serializing_if = "Vec::is_empty")]
@@ -34,7 +33,6 @@ impl Pipeline {
 
 /// The merged output files of an earlier job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Input {
     /// The name of the job, in the same project.
     #[serde(rename = "n")]

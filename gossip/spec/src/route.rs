@@ -32,7 +32,6 @@ const FRAMING_HEADERS: [&str; 4] = [
 /// A published name with options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Route {
     /// The host may be `*.DOMAIN` or [`ANY_HOST`]. The path may end in a slash unless it is matched as a prefix.
     pub name: Publish,
@@ -46,7 +45,6 @@ pub struct Route {
 
 /// How the path of a route is compared with that of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum PathMatch {
     /// Only the path itself.
     Exact,
@@ -60,7 +58,6 @@ pub enum PathMatch {
 
 /// The protocol between the ingress and a task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Protocol {
     /// HTTP/2 without TLS.
     H2c,
@@ -75,7 +72,6 @@ pub enum Protocol {
 /// The handling of the requests that match a route.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct RouteOptions {
     /// Redirects plain HTTP requests, even if this node has no certificate for the name.
     #[serde(skip_serializing_if = "is_default")]
@@ -106,7 +102,6 @@ pub struct RouteOptions {
 /// HTTP basic authentication.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct BasicAuth {
     /// Entries of an htpasswd file: `USER:HASH`.
     pub users: Vec<String>,
@@ -121,7 +116,6 @@ pub struct BasicAuth {
 /// Authorization of each request by another server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ForwardAuth {
     /// The URL that receives a GET request for each request.
     pub url: String,
@@ -329,7 +323,6 @@ fn is_header_name(name: &str) -> bool {
 }
 
 /// Separates the URL of [`ForwardAuth`] from that of the page to which a 401 redirects.
-#[doc(hidden)]
 pub const SIGN_IN: &str = "#signin=";
 
 fn is_url(url: &str) -> bool {

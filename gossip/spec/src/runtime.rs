@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use self::networks::POD_NETWORK;
 pub use self::networks::{
     Alias, CLUSTER_DOMAIN, NetworkOptions, PORT_MARK, PortMap, UNREADY_MARK, subnet,

@@ -236,10 +236,6 @@ impl RuntimeOptions {
     }
 }
 
-/// The former name of [`RuntimeOptions`].
-#[deprecated = "renamed to `RuntimeOptions`"]
-pub type EngineOptions = RuntimeOptions;
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {

@@ -21,11 +21,9 @@ pub const CONTAINER_SECRETS_DIR: &str = "/run/secrets";
 /// The prefix of the name of a secret that holds a TLS key and its certificates. Only ingress nodes can use it.
 pub const TLS_PREFIX: &str = "tls:";
 /// The start of the name of a secret with the credentials of a registry. Only container runtimes get it.
-#[doc(hidden)]
 pub const REGISTRY_PREFIX: &str = "registry:";
 
 /// The name of the secret with the credentials for an image.
-#[doc(hidden)]
 pub fn registry_secret(image: &str) -> String {
     format!(
         "{REGISTRY_PREFIX}{}",
@@ -43,7 +41,6 @@ pub fn is_name(text: &str) -> bool {
 
 /// One value of a secret, written as `3-5f0c21ab`. It is independent of the value, so it reveals nothing about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SecretVersion {
     /// Counts the values of the secret, from 1.
     #[serde(rename = "n")]
@@ -88,7 +85,6 @@ impl FromStr for SecretVersion {
 /// A secret of the job's project that each task gets as a file or as a variable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SecretRef {
     /// The secret's name.
     #[serde(rename = "n")]

@@ -22,14 +22,12 @@ impl JobSpec {
     }
 
     /// Whether port 0 in `publish` stands for the port that the image exposes.
-    #[doc(hidden)]
     pub fn uses_image_port(&self) -> bool {
         let container = self.container.as_deref();
         container.is_some_and(|it| !it.runtime.host_network && it.options().image_port)
     }
 
     /// A port of the job at which the ingress of a node with these labels listens.
-    #[doc(hidden)]
     pub fn port_of_ingress(&self, labels: &BTreeMap<String, String>) -> Option<u16> {
         let listeners = labels.get(INGRESS_LISTENERS)?.split(',');
         listeners.flat_map(str::parse).find_map(|at: SocketAddr| {

@@ -17,7 +17,6 @@ const MAX_TEXT: usize = 257;
 /// A job's priority, named resources and placement rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Sharing {
     /// The priority, if it was specified. See [`JobSpec::priority`].
     #[serde(rename = "p", skip_serializing_if = "Option::is_none")]
@@ -48,13 +47,11 @@ pub struct Sharing {
     #[serde(rename = "u", skip_serializing_if = "Option::is_none")]
     pub max_unavailable: Option<u32>,
     /// The set of services of which this one is a replica. They are spread, updated and drained as one.
-    #[doc(hidden)]
     #[serde(rename = "m", skip_serializing_if = "Option::is_none")]
     pub set: Option<SetMember>,
 }
 
 /// The place of a service in a set, such as a StatefulSet.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetMember {
     /// Identifies the set in its project.

@@ -22,7 +22,6 @@ const MAX_PATH: usize = 4_096;
 /// The performance that a job should reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-#[non_exhaustive]
 pub enum PerformanceTarget {
     /// 95% of the requests through the ingress are answered within this many microseconds.
     #[serde(rename = "p")]
@@ -47,7 +46,6 @@ extensible!(PerformanceTarget, PerformanceTarget::Rate(0));
 /// engine chooses. The top of a range is the task's hard limit. Use [`JobSpec::set_sizing`] to keep them consistent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Sizing {
     /// The target.
     #[serde(rename = "t", skip_serializing_if = "Option::is_none")]
@@ -83,7 +81,6 @@ pub struct Sizing {
     #[serde(rename = "v", skip_serializing_if = "Option::is_none")]
     pub changed: Option<Time>,
     /// The source of the target's measurements, unless it is the default.
-    #[doc(hidden)]
     #[serde(rename = "o", skip_serializing_if = "Option::is_none")]
     pub source: Option<Box<TargetSource>>,
 }
@@ -95,19 +92,16 @@ impl Sizing {
     }
 
     /// Whether the target is a backlog, which sets only the count.
-    #[doc(hidden)]
     pub const fn has_backlog(&self) -> bool {
         matches!(self.target, Some(PerformanceTarget::Backlog(_)))
     }
 
     /// The target that sets the CPU of tasks, if any does.
-    #[doc(hidden)]
     pub fn cpu_target(&self) -> Option<PerformanceTarget> {
         self.target.filter(|_| !self.has_backlog())
     }
 
     /// Whether the service stops all its tasks while it has no connections or no backlog.
-    #[doc(hidden)]
     pub fn may_sleep(&self) -> bool {
         self.sleep_after_ms.is_some() || self.count.is_some_and(|it| it.min == 0)
     }
@@ -163,7 +157,6 @@ impl JobSpec {
     }
 
     /// A network in which other containers connect to the job's tasks without a proxy, if it joins one.
-    #[doc(hidden)]
     pub fn direct_network(&self) -> Option<&String> {
         let options = &self.container.as_ref()?.runtime.options;
         options

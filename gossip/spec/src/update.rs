@@ -140,7 +140,6 @@ pub const MAX_VERSIONS: usize = 256;
 
 /// The current version of a service, according to its acting owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ServiceVersion {
     /// The service, identified by its first version.
     #[serde(rename = "s")]
@@ -167,7 +166,6 @@ impl ServiceVersion {
 /// Lets the records of a job, or the versions of a service, find each other when a partition has given them different owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Versions {
     /// Current versions for which the sender acts.
     #[serde(rename = "c", skip_serializing_if = "Vec::is_empty")]
@@ -246,10 +244,6 @@ impl UpdateProgress {
         }
     }
 }
-
-/// The former name of [`DEFAULT_STEP_TIMEOUT_MS`].
-#[deprecated = "renamed to `DEFAULT_STEP_TIMEOUT_MS`"]
-pub const DEFAULT_WITHIN_MS: u64 = DEFAULT_STEP_TIMEOUT_MS;
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]

@@ -64,7 +64,6 @@ impl Staging {
     }
 }
 
-#[doc(hidden)]
 impl JobSpec {
     pub fn update_options(&self) -> Option<&UpdateOptions> {
         self.group.update_options.as_deref()

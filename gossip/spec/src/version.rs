@@ -42,7 +42,6 @@ pub enum Transition {
     Replace,
 }
 
-#[doc(hidden)]
 impl JobSpec {
     /// `None` unless the job was created for a declaration.
     pub const fn version(&self) -> Option<Version> {

@@ -46,7 +46,6 @@ impl CopyPolicy {
     }
 
     /// Like [`Self::split`]. Also returns whether the text has `partition=keep`, which applies to the whole job.
-    #[doc(hidden)]
     pub fn parse(text: &str) -> Result<(String, Option<Self>, bool), SpecError> {
         let mut keeps = false;
         let command = [":", ","].iter().filter_map(|sign| {
@@ -127,7 +126,6 @@ impl CopyPolicy {
     }
 
     /// The inverse of [`Self::parse`].
-    #[doc(hidden)]
     pub fn join_all(&self, volume: &str, keeps: bool) -> String {
         let mut text = self.join(volume);
         if keeps {
@@ -141,7 +139,6 @@ impl CopyPolicy {
     }
 }
 
-#[doc(hidden)]
 impl crate::JobSpec {
     /// Whether the tasks run on a home that other members may replace, and create volumes without a majority.
     pub const fn writes_in_minority(&self) -> bool {
@@ -269,10 +266,6 @@ impl VolumeCopy {
         self.is_kept() && self.term == home.term && home.node.is_some_and(|node| node != self.node)
     }
 }
-
-/// The former name of [`MAX_COPIES_PER_MESSAGE`].
-#[deprecated = "renamed to `MAX_COPIES_PER_MESSAGE`"]
-pub const MAX_TOLD: usize = MAX_COPIES_PER_MESSAGE;
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]

@@ -65,7 +65,6 @@ pub fn decode_shared<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<
 }
 
 /// Like [`decode_shared`], for input whose length is already bounded.
-#[doc(hidden)]
 pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> serde_cbor::Result<T> {
     let mut reader = Reader::new(bytes);
     match (T::deserialize(&mut reader), reader.end()) {
@@ -75,7 +74,6 @@ pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> serde_cbor::Result<T> {
 }
 
 /// Appends the CBOR bytes of `value`.
-#[doc(hidden)]
 pub fn write<T: Serialize>(bytes: &mut Vec<u8>, value: &T) -> serde_cbor::Result<()> {
     serde_cbor::to_writer(Output(bytes), value)
 }
@@ -118,7 +116,6 @@ const fn check_length(bytes: &[u8], limit: usize) -> Result<(), CodecError> {
 }
 
 /// The version byte, followed by the CBOR bytes of `message`.
-#[doc(hidden)]
 #[allow(clippy::expect_used)]
 pub fn frame_of<T: Serialize>(message: &T) -> Vec<u8> {
     let mut frame = Vec::with_capacity(INITIAL_CAPACITY);

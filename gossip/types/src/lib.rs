@@ -7,7 +7,6 @@
 pub mod codec;
 pub mod gossip;
 pub mod ids;
-#[doc(hidden)]
 pub mod link;
 pub mod newer;
 pub mod observation;

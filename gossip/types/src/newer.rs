@@ -17,14 +17,12 @@ use starling_placement::Operator;
 use crate::codec::{self, encode};
 
 /// An enum that may have more variants in later versions.
-#[doc(hidden)]
 pub trait Extensible<'de>: Sized {
     /// Decodes one of the variants that this version knows.
     fn read_known<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;
 }
 
 /// Implements the serde traits for an enum derived with `remote = "Self"`. Unknown variants decode to `$unknown`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! extensible {
     ($type:ty, $unknown:expr) => {
@@ -48,11 +46,9 @@ macro_rules! extensible {
         }
     };
 }
-#[doc(hidden)]
 pub use extensible;
 
 /// Decodes an enum. Returns `None` for an unknown variant and skips its payload.
-#[doc(hidden)]
 pub fn read<'de, T, D>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     T: Extensible<'de>,
@@ -236,7 +232,6 @@ impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for Fields<V> {
 }
 
 /// Implements [`Extensible`] through the enum's derived `Deserialize`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! known_by_derive {
     ($type:ty) => {
@@ -247,7 +242,6 @@ macro_rules! known_by_derive {
         }
     };
 }
-#[doc(hidden)]
 pub use known_by_derive;
 
 /// A spec as a newer version encoded it. It is forwarded unchanged.
@@ -255,7 +249,6 @@ pub use known_by_derive;
 pub struct Original(Arc<Value>);
 
 /// Decodes a value, and retains the original if it contains data that this version does not know.
-#[doc(hidden)]
 pub fn read_whole<T>(written: Value) -> serde_cbor::Result<(T, Option<Original>)>
 where
     T: Serialize + DeserializeOwned,

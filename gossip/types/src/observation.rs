@@ -40,10 +40,8 @@ pub const MAX_VARIANCE: f32 = MAX_LOG * MAX_LOG;
 pub const MAX_COUNT: u32 = 1_000_000;
 
 /// Prefix of the column with the logarithm of the seconds per MB of input. A platform follows.
-#[doc(hidden)]
 pub const PER_MB_PREFIX: &str = "per-mb:";
 /// Prefix of the column with the logarithm of the slowdown of a service that waits for a CPU. Its class follows.
-#[doc(hidden)]
 pub const STALLS_PREFIX: &str = "stalls:";
 /// Prefixes of column names.
 const PLATFORM_PREFIX: &str = "platform:";

@@ -21,7 +21,6 @@ const FAILURE_PREFIX: &str = "failed:";
 
 /// A column in which a node reports a pair cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum PairColumn {
     /// The logarithm of the run time: `beside:PLATFORM/NEIGHBOUR`, with both IDs in hexadecimal.
     Time(Pair),

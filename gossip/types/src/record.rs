@@ -289,10 +289,6 @@ impl SignedRecord {
     }
 }
 
-/// The former name of [`ContainerRuntime`].
-#[deprecated = "renamed to `ContainerRuntime`"]
-pub type ContainerEngine = ContainerRuntime;
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {

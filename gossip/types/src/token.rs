@@ -19,7 +19,6 @@ const MAX_LEN: usize = 8 * 1024;
 
 /// The contents of a join token. `Debug` does not print key material.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Token {
     /// The proof that the holder may join.
     pub credential: Credential,
@@ -38,7 +37,6 @@ pub enum Credential {
 
 /// The private key of an invite, and the cluster whose log contains the invite.
 #[derive(Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct InviteKey {
     /// The cluster's public ID.
     #[serde(rename = "c", with = "serde_bytes")]
@@ -141,7 +139,6 @@ impl Token {
 }
 
 /// Adds the prefix and the checksum to an encoded body. Fuzz targets use it to get past the checksum.
-#[doc(hidden)]
 pub fn line_of(mut body: Vec<u8>) -> String {
     let check = Sha256::digest(&body);
     body.extend(&check[..CHECKSUM_LEN]);

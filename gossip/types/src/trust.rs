@@ -51,7 +51,6 @@ pub type GrantedLabels = BTreeMap<String, String>;
 /// The rights of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum NodeRole {
     /// May do everything, including changing the log.
     Admin,
@@ -71,7 +70,6 @@ impl fmt::Display for NodeRole {
 /// The rights of an API user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum UserRole {
     /// May read, except the values of variables.
     Viewer,
@@ -88,7 +86,6 @@ pub enum UserRole {
 
 /// A join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Invite {
     /// The token's public key.
     pub key: KeyId,
@@ -118,7 +115,6 @@ impl Invite {
 /// How a user proves a [`Credential`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum CredentialKind {
     /// The ID is the public key of a one-time invitation. [`Action::Redeem`] binds it to the user's own key.
     Key,
@@ -128,7 +124,6 @@ pub enum CredentialKind {
 
 /// An API credential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Credential {
     /// Identifies the credential, also in [`Action::Revoke`].
     pub id: KeyId,
@@ -166,14 +161,12 @@ impl Credential {
 }
 
 /// The packages of one version of Starling.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrade {
     pub version: String,
     pub packages: Vec<Package>,
 }
 
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Package {
     /// The CPU architecture, as Rust names it.
@@ -187,7 +180,6 @@ pub struct Package {
 /// The change that an entry makes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Action {
     /// Founds the log.
     Genesis {
@@ -268,10 +260,8 @@ pub enum Action {
         user: u32,
     },
     /// Makes the nodes install a version of Starling. It replaces an earlier upgrade.
-    #[doc(hidden)]
     Upgrade(Upgrade),
     /// Ends an upgrade.
-    #[doc(hidden)]
     HaltUpgrade {
         /// The entry of the upgrade.
         upgrade: EntryHash,
@@ -284,7 +274,6 @@ pub enum Action {
 
 /// The reason why an entry is invalid in any log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[non_exhaustive]
 pub enum EntryError {
     /// The entry exceeds its size limit or has too many parents.
     #[error("the log entry is too large; use fewer or shorter names and labels")]
@@ -323,7 +312,6 @@ pub struct SignedEntry {
 
 /// An entry whose signature has been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Entry {
     /// The entry's identity.
     pub hash: EntryHash,
@@ -421,7 +409,6 @@ impl SignedEntry {
 
 /// Proof that the holder of a join token or a user's invitation wants a key to be entered in one cluster's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct InviteProof {
     /// The public key of the token or invitation.
     pub invite: KeyId,
@@ -449,7 +436,6 @@ impl InviteProof {
 
 /// A message that synchronises the logs of two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum TrustMessage {
     /// The checksum of the sender's log. A receiver with another checksum responds with [`TrustMessage::Have`].
     #[serde(rename = "s")]

@@ -4,12 +4,10 @@ mod backoff;
 
 use std::time::Duration;
 
-#[doc(hidden)]
 pub use backoff::Backoff;
 
 /// An error from parsing a duration or a size.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum UnitError {
     /// The text does not start with a number.
     #[error("is not a number with a unit")]

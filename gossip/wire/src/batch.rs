@@ -8,7 +8,6 @@ use starling_types::ids::{JobId, TaskId};
 use crate::jobs::JobMessage;
 
 /// A message about a job with [`Batch`] settings.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BatchMessage {
     /// Starts an offered placement.

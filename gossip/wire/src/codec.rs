@@ -5,7 +5,6 @@ use starling_types::codec::frame_of;
 pub use starling_types::codec::{
     CodecError, MAX_FRAME, WIRE_VERSION, decode, decode_shared, encode,
 };
-#[doc(hidden)]
 pub use starling_types::codec::{read, write};
 
 use crate::gossip::GossipMessage;

@@ -549,7 +549,3 @@ pub struct CandidateNode {
     #[serde(rename = "a")]
     pub age_ms: u32,
 }
-
-/// The former name of [`CandidateNode`].
-#[deprecated = "renamed to `CandidateNode`"]
-pub type Place = CandidateNode;

@@ -2,17 +2,12 @@
 
 pub mod batch;
 pub mod codec;
-#[doc(hidden)]
 pub mod declared;
 pub mod jobs;
-#[doc(hidden)]
 pub mod proofs;
-#[doc(hidden)]
 pub mod quorum;
-#[doc(hidden)]
 pub mod removals;
 pub mod replicas;
-#[doc(hidden)]
 pub mod sharing;
 pub mod sizing;
 
@@ -26,7 +21,6 @@ pub use starling_spec::{
     outcome, publish, readiness, route, runtime, runtime_options, schedule, secrets, update, vm,
     volume_copies, volumes,
 };
-#[doc(hidden)]
 pub use starling_spec::{options, registry_host, sharing::SetMember, update_options};
 pub use starling_types::{
     Aged, CodecError, ContainerRuntime, Digest, Ed25519, Freshness, IdError, JobId, Load,
@@ -35,11 +29,6 @@ pub use starling_types::{
     StaticPart, Tally, TaskId, Time, Total, VmMonitor, decode, encode, gossip, ids, newer,
     observation, pairs, record, sign, time, token, trust,
 };
-
-#[allow(deprecated)]
-pub use starling_spec::runtime_options::EngineOptions;
-#[allow(deprecated)]
-pub use starling_types::record::ContainerEngine;
 
 /// The version of the engine protocol that this program implements.
 ///
@@ -65,15 +54,3 @@ pub const PROTOCOL: u32 = 16;
 pub const MIN_PROTOCOL: u32 = 16;
 /// The release that introduced [`MIN_PROTOCOL`].
 pub const OLDEST_RELEASE: &str = "0.4.0";
-
-/// The former name of [`replicas`].
-#[deprecated = "renamed to `replicas`"]
-pub mod copies {
-    pub use crate::replicas::*;
-}
-
-/// The former name of [`runtime_options`].
-#[deprecated = "renamed to `runtime_options`"]
-pub mod engine_options {
-    pub use crate::runtime_options::*;
-}

@@ -149,15 +149,3 @@ pub struct Acting {
 const fn is_zero(value: &u32) -> bool {
     *value == 0
 }
-
-/// The former name of [`JobReplica`].
-#[deprecated = "renamed to `JobReplica`"]
-pub type JobCopy = JobReplica;
-
-/// The former name of [`TaskReplica`].
-#[deprecated = "renamed to `TaskReplica`"]
-pub type TaskCopy = TaskReplica;
-
-/// The former name of [`MAX_REPLICAS_PER_MESSAGE`].
-#[deprecated = "renamed to `MAX_REPLICAS_PER_MESSAGE`"]
-pub const MAX_COPIES: usize = MAX_REPLICAS_PER_MESSAGE;

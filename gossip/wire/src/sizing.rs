@@ -8,9 +8,7 @@ use starling_placement::sizing::{Latencies, RequestCounts};
 use starling_placement::{ClassId, Resources};
 use starling_spec::job::Epoch;
 pub use starling_spec::sizing::*;
-#[doc(hidden)]
 pub use starling_spec::target_source::{TargetSource, selects};
-#[doc(hidden)]
 pub use starling_spec::update_options::Staging;
 use starling_types::ids::{JobId, NodeId, TaskId};
 use starling_types::time::Time;
@@ -19,7 +17,6 @@ use crate::jobs::{JobMessage, is_default};
 
 /// The traffic from a node's ingress and service proxies to one placement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Traffic {
     /// The task.
     #[serde(rename = "t")]
@@ -53,7 +50,6 @@ impl Traffic {
 }
 
 /// A host's forecast for a task with a deadline.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Forecast {
@@ -69,7 +65,6 @@ pub struct Forecast {
 }
 
 /// A host's measurements of one placement.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UsageReport {
@@ -124,7 +119,6 @@ pub struct UsageReport {
 }
 
 /// The state of a job's controller that its other owners need after a takeover.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Calibration {
@@ -143,7 +137,6 @@ pub struct Calibration {
 }
 
 /// The replicated sizing state of a job.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SizingReplica {
@@ -166,7 +159,6 @@ pub struct SizingReplica {
 }
 
 /// A message about sizing.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SizingMessage {
     /// Reports traffic to the host of the tasks.

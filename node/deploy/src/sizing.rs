@@ -37,7 +37,6 @@ pub fn settings(job: &JobRequest) -> [(&'static str, String); 6] {
         PerformanceTarget::Rate(rate) => format!("rate {}/s", rate as f64 / 1e3),
         PerformanceTarget::Finish(millis) => format!("finish {}", exact(millis)),
         PerformanceTarget::Backlog(items) => format!("backlog {items}"),
-        _ => "unknown".to_owned(),
     });
     let end = job.max_count.map(|max| format!("..{max}"));
     let count = format!("{}{}", job.count, end.unwrap_or_default());

@@ -7,7 +7,6 @@ use starling_wire::{Epoch, JobId, Launch, NodeId, TaskId, Time};
 
 /// A command for a batch job, a pool or a job with offers. This node must act for the job, unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum BatchCommand {
     /// Run the failed and the skipped tasks of a job again. Any owner accepts it.
     Retry(JobId),
@@ -44,7 +43,6 @@ pub enum BatchCommand {
 
 /// Capacity that a host keeps for a task until the job's framework launches or declines it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct OpenOffer {
     /// The task.
     pub task: TaskId,

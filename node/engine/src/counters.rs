@@ -27,7 +27,6 @@ pub struct Counters {
 
 /// Counters of one node's part in sharing the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SharingCounters {
     /// Tasks that this host preempted for a higher priority or a gang.
     pub preempted: u64,

@@ -29,18 +29,21 @@ fn basic_demand_of(spec: &JobSpec) -> Demand<'_> {
 
 pub(crate) fn terms_of(spec: &JobSpec, is_named: bool) -> Terms {
     let sharing = &spec.sharing;
-    let mut terms = Terms::default();
-    terms.priority = spec.priority();
-    terms.project.clone_from(&spec.project);
-    terms.items.clone_from(&sharing.resources);
-    if is_named {
-        let resolve = |name: &String| spec.resolve_name(name);
-        let own = sharing.each_node.then_some(&spec.name);
-        terms.name = resolve(&spec.name);
-        terms.near = sharing.near.iter().map(resolve).collect();
-        terms.apart = sharing.apart.iter().chain(own).map(resolve).collect();
+    let resolve = |name: &String| is_named.then(|| spec.resolve_name(name));
+    let own = sharing.each_node.then_some(&spec.name);
+    Terms {
+        priority: spec.priority(),
+        project: spec.project.clone(),
+        items: sharing.resources.clone(),
+        name: resolve(&spec.name).unwrap_or_default(),
+        near: sharing.near.iter().filter_map(resolve).collect(),
+        apart: sharing
+            .apart
+            .iter()
+            .chain(own)
+            .filter_map(resolve)
+            .collect(),
     }
-    terms
 }
 
 /// The part of a job's demand by which nodes are ranked.

@@ -41,9 +41,6 @@ pub struct Effects {
     pub saves: Vec<Save>,
     /// Effects to carry out once `saves` are durable.
     pub after: Vec<Effect>,
-    /// Always empty. Lazy saves are in `saves`.
-    #[deprecated = "lazy saves are among `saves`, in the order in which they were made"]
-    pub lazy: Vec<Save>,
 }
 
 impl Effects {
@@ -115,28 +112,6 @@ pub enum Effect {
         /// The outcome to report.
         outcome: Outcome,
     },
-    /// Copy a local volume to other nodes, which store it as content. Answered by
-    /// [`VolumeEvent::Copied`](crate::VolumeEvent::Copied) for each.
-    #[deprecated = "never emitted: see `VolumeEffect::Copy`"]
-    CopyVolume {
-        /// The volume's name.
-        volume: String,
-        /// The receiving nodes.
-        to: Vec<NodeId>,
-        /// A command to run first.
-        inside: Option<Inside>,
-    },
-    /// Unpack a local copy into the volume's location. Answered by
-    /// [`VolumeEvent::Unpacked`](crate::VolumeEvent::Unpacked).
-    #[deprecated = "never emitted: see `VolumeEffect::Unpack`"]
-    UnpackVolume {
-        /// The volume's name.
-        volume: String,
-        /// The content of the copy.
-        parts: Vec<VolumePart>,
-        /// The name under which existing data is kept.
-        aside: String,
-    },
     /// Operate on volume data.
     Volume(VolumeEffect),
     /// The results of these placements are stored, so the executor may delete them.
@@ -161,7 +136,6 @@ pub enum Effect {
 
 /// An operation on the data of volumes. Most are answered by [`VolumeEvent`](crate::VolumeEvent)s.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum VolumeEffect {
     /// Inspect a volume on disk, and give it an identity if it has none. Answered by `Checked`.
     Check {
@@ -171,7 +145,6 @@ pub enum VolumeEffect {
         in_engine: bool,
     },
     /// Raise the volume's [`stamp`](crate::VolumeContent::stamp), and then check it. Answered by `Checked`.
-    #[non_exhaustive]
     Stamp {
         /// The volume's name.
         volume: String,
@@ -183,7 +156,6 @@ pub enum VolumeEffect {
         to: Time,
     },
     /// Read a copy that this node stores, and fetch its damaged parts again. Answered by `Copied` for this node.
-    #[non_exhaustive]
     Verify {
         /// The volume's name.
         volume: String,
@@ -210,7 +182,6 @@ pub enum VolumeEffect {
     Unpack(Vec<Unpack>),
     /// Record beside the data that a leftover has writes that a failover should not have lost. The leftover
     /// need not exist yet. Not answered.
-    #[non_exhaustive]
     MarkDiverged {
         /// The name under which the data will be kept.
         aside: String,
@@ -226,7 +197,6 @@ pub enum VolumeEffect {
 
 /// A copy that is to become a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Unpack {
     /// The volume's name.
     pub volume: String,

@@ -415,7 +415,6 @@ impl Engine {
     }
 
     /// The scheduled pulls that are due. A minority of the admins has none, because it would overrule the commands of the others.
-    #[doc(hidden)]
     pub fn due_pulls(&self) -> Vec<(Arc<starling_wire::JobSpec>, u64)> {
         let gossip = &self.gossip;
         let mut due = self
@@ -429,7 +428,6 @@ impl Engine {
     }
 
     /// The members' parts in an upgrade, in its order.
-    #[doc(hidden)]
     pub fn upgrade_participants(
         &self,
         upgrade: starling_wire::trust::EntryHash,
@@ -437,25 +435,21 @@ impl Engine {
         crate::upgrade::participants(upgrade, &self.members, &self.gossip)
     }
 
-    #[doc(hidden)]
     pub fn stage_wait(&self, job: JobId) -> Option<&str> {
         self.owner.stage_wait(job)
     }
 
     /// Sets the peers with which a call is open. Call it before [`Input::LinkUp`], which may close other links.
-    #[doc(hidden)]
     pub fn set_calling(&mut self, peers: impl IntoIterator<Item = NodeId>) {
         self.gossip.set_calling(peers);
     }
 
     /// Replaces the default rule for ranking nodes. Call it before the first input.
-    #[doc(hidden)]
     pub fn set_ranking(&mut self, ranking: Option<crate::Ranking>) {
         self.knowledge.ranking = ranking;
     }
 
     /// Whether a job should run on each node, but the cluster has outgrown this node's view.
-    #[doc(hidden)]
     pub fn may_miss_nodes(&self, job: &Job) -> bool {
         crate::groups::may_miss_nodes(&job.spec, self.gossip())
     }

@@ -194,7 +194,6 @@ pub enum VolumeEvent {
 
 /// The result of inspecting a volume on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct VolumeCheck {
     /// The volume's name.
     pub volume: String,
@@ -221,7 +220,6 @@ impl VolumeCheck {
 
 /// A volume that exists on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct VolumeContent {
     /// A random number that stays with the directory; none if the file system cannot store one.
     pub identity: Option<u64>,
@@ -364,7 +362,3 @@ pub enum Target {
     /// One task.
     Task(TaskId),
 }
-
-/// The former name of [`RecoveredTask`].
-#[deprecated = "renamed to `RecoveredTask`"]
-pub type HeldTask = RecoveredTask;

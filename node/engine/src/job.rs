@@ -639,11 +639,3 @@ pub(crate) fn bounded(outcome: Outcome) -> Outcome {
         other => other,
     }
 }
-
-/// The former name of [`PriorPlacement`].
-#[deprecated = "renamed to `PriorPlacement`"]
-pub type Past = PriorPlacement;
-
-/// The former name of [`MAX_PRIOR_PLACEMENTS`].
-#[deprecated = "renamed to `MAX_PRIOR_PLACEMENTS`"]
-pub const MAX_PAST: usize = MAX_PRIOR_PLACEMENTS;

@@ -22,10 +22,6 @@ pub struct Grant<H, T> {
     pub over: bool,
 }
 
-/// The old name of [`Grant`].
-#[deprecated = "renamed to `Grant`"]
-pub type Permit<H, T> = Grant<H, T>;
-
 /// An owner's answer to a host that asks for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {

@@ -8,7 +8,6 @@
 //! `owner::workloads`; `owner::scheduler` places its tasks; `host` runs them and reports to the owner
 //! until every task has ended.
 
-#[doc(hidden)]
 pub mod addresses;
 mod audit;
 mod batch;
@@ -16,7 +15,6 @@ pub mod commit;
 pub mod config;
 mod context;
 pub mod counters;
-#[doc(hidden)]
 pub mod declared;
 mod demand;
 pub mod effect;
@@ -47,7 +45,6 @@ mod table;
 mod testing;
 mod text;
 pub mod trust;
-#[doc(hidden)]
 pub mod upgrade;
 mod volumes;
 
@@ -77,27 +74,5 @@ pub use partitions::{Duplicate, MAX_NAMED, MAX_PARTITIONS, PartitionRecord};
 pub use projects::ProjectStatus;
 pub use proofs::{ClaimProof, ProofError};
 pub use ranking::{Choice, Ranking};
-#[doc(hidden)]
 pub use saved::SyntheticState;
 pub use saved::{Origin, Saved, SavedError, StateSummary};
-
-#[allow(deprecated)]
-pub use input::HeldTask;
-#[allow(deprecated)]
-pub use job::{MAX_PAST, Past};
-
-/// The old name of [`PartitionRecord`].
-#[deprecated = "renamed to `PartitionRecord`"]
-pub type Cut = PartitionRecord;
-
-/// The former name of [`AllocationView`].
-#[deprecated = "renamed to `AllocationView`"]
-pub type HeldView<'a> = AllocationView<'a>;
-
-/// The former name of [`MAX_PARTITIONS`].
-#[deprecated = "renamed to `MAX_PARTITIONS`"]
-pub const MAX_CUTS: usize = MAX_PARTITIONS;
-
-/// The former name of [`StateSummary`].
-#[deprecated = "renamed to `StateSummary`"]
-pub type Stock = StateSummary;

@@ -65,7 +65,6 @@ impl MeanNode {
 
 /// A project's settings, and the part of its usage for which one node is the acting owner.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProjectStatus {
     /// The project's name. Empty for the jobs without a project.
     pub name: String,

@@ -45,7 +45,6 @@ pub struct ClaimProof {
 
 /// The reason why a [`ClaimProof`] was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ProofError {
     /// The proof is missing or forged, or is about another node or spec.
     #[error("the node has no valid proof that job {0} was placed on it")]
@@ -64,7 +63,6 @@ impl ClaimProof {
     }
 
     /// The nodes that were owners of the job when they signed.
-    #[doc(hidden)]
     pub fn signers(&self) -> impl Iterator<Item = NodeId> {
         let links = self.proof.iter().flat_map(|proof| &proof.chain);
         links.map(|link| link.signer)

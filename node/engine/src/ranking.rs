@@ -7,7 +7,6 @@ const MAX_SCORE: f64 = 1e9;
 
 /// A node that is scored for a task.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Choice<'a> {
     /// The task's reservation, constraints and class.
     pub task: Need<'a>,
@@ -21,7 +20,6 @@ pub struct Choice<'a> {
 
 /// A rule that orders the nodes which the filters and preferences of the node selection leave.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Ranking {
     /// The name in `--policy` and in reports.
     pub name: &'static str,

@@ -44,7 +44,6 @@ pub(crate) fn report_interval(sizing: &Sizing) -> Duration {
 
 /// A measurement by the driver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum SizingInput {
     /// The usage of running tasks on this node.
     Usage(Vec<(TaskId, Epoch, TaskUsage)>),
@@ -62,7 +61,6 @@ pub enum SizingInput {
 
 /// One reading of a task's usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TaskUsage {
     /// The CPU time that it has used since it started.
     pub cpu: Duration,
@@ -82,7 +80,6 @@ pub struct TaskUsage {
 
 /// A request about a job with sizing settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum SizingCommand {
     /// Start a sleeping service, or keep it awake. Any owner accepts this, and it may be repeated.
     Wake(JobId),
@@ -94,7 +91,6 @@ pub enum SizingCommand {
 
 /// Changes the reservation and the limits of a task without a restart. Idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Resize {
     /// The task.
     pub task: TaskId,
@@ -113,7 +109,6 @@ pub struct Resize {
 
 /// The measurements of a task on its host. Every running task has them, also without sizing settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TaskSize {
     /// Its reservation.
     pub reserved: Resources,
@@ -127,7 +122,6 @@ pub struct TaskSize {
 
 /// The state of a job's target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum TargetState {
     /// There are too few measurements yet.
     #[default]
@@ -160,7 +154,6 @@ impl TargetState {
 
 /// The reason why a target is not met or not measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Shortfall {
     /// The job has its maximum number of tasks, and they cannot use more CPU.
     CountLimit,
@@ -227,7 +220,6 @@ impl Shortfall {
 
 /// One point of a job's chart.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct TargetSample {
     /// The end of the period, in the engine's time.
     pub at: Time,
@@ -245,7 +237,6 @@ pub struct TargetSample {
 
 /// The CPU that a service needs, in cores of the fastest platform: `cores = rate * cost + margin`.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct TargetNeed {
     /// The total.
     pub cores: f64,
@@ -261,7 +252,6 @@ pub struct TargetNeed {
 
 /// The acting owner's view of a job with sizing settings. The history begins when that owner began to act.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct TargetStatus {
     /// The state. A job without a target is `Met` unless it sleeps.
     pub state: TargetState,
@@ -283,7 +273,6 @@ pub struct TargetStatus {
 
 /// The size and duration that earlier runs of a class predict for one task.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct SizeEstimate {
     /// The first reservation.
     pub size: Resources,

@@ -3,7 +3,6 @@
 mod eligibility;
 
 pub(crate) use eligibility::{Restrictions, has_excluded_nodes, is_restricted, obstacle};
-#[doc(hidden)]
 pub use eligibility::{
     check_isolatable, could_isolate, could_run, isolation_constraint, shares_pod_network, ungranted,
 };
@@ -13,7 +12,6 @@ use starling_wire::trust::{Action, InviteProof, SignedEntry};
 
 /// A change to the membership log. The reply follows once the entries are on this node's disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum TrustCommand {
     /// Sign an entry with this node's key.
     Append(Action),

@@ -10,11 +10,12 @@ pub(crate) fn take_batch(job: &mut JobRequest) -> Result<Batch, ApiError> {
         .keep_alive
         .take()
         .map(|span| span.long_millis("keep_alive"));
-    let mut batch = Batch::default();
-    batch.max_parallel = job.max_parallel;
-    batch.max_failures = job.max_failures;
-    batch.keep_alive_ms = keep_alive.transpose()?;
-    batch.offers = job.offers.unwrap_or_default();
+    let batch = Batch {
+        max_parallel: job.max_parallel,
+        max_failures: job.max_failures,
+        keep_alive_ms: keep_alive.transpose()?,
+        offers: job.offers.unwrap_or_default(),
+    };
     Ok(batch)
 }
 

@@ -130,11 +130,12 @@ pub(crate) fn into_request(options: RuntimeOptions) -> Option<RuntimeRequest> {
 }
 
 fn network_from_request((name, request): (String, NetworkRequest)) -> (String, NetworkOptions) {
-    let mut options = NetworkOptions::default();
-    options.driver_options = request.driver_options;
-    options.ipv6 = request.ipv6.unwrap_or_default();
-    options.subnets = request.subnets;
-    options.addresses = request.addresses;
+    let options = NetworkOptions {
+        driver_options: request.driver_options,
+        ipv6: request.ipv6.unwrap_or_default(),
+        subnets: request.subnets,
+        addresses: request.addresses,
+    };
     (name, options)
 }
 

@@ -56,9 +56,12 @@ pub(crate) fn apply(
 }
 
 fn step(request: StepRequest, is_sidecar: bool, job: &mut JobSpec) -> Result<Step, ApiError> {
-    let mut step = Step::default();
-    (step.name, step.is_sidecar) = (request.name.clone(), is_sidecar);
-    step.no_wait = request.wait == Some(false);
+    let mut step = Step {
+        name: request.name.clone(),
+        is_sidecar,
+        no_wait: request.wait == Some(false),
+        ..Step::default()
+    };
     let reserves_cpu = request.cpu.is_some() || request.request.iter().any(|it| it.cpu.is_some());
     let own = convert_step(request, job).map_err(|error| {
         let (field, remedy) = (

@@ -25,20 +25,16 @@ fn route_from_request(request: RouteRequest) -> Result<Route, SpecError> {
     options.https_only = request.https_only;
     let allow = request.allow.iter().map(|range| range.parse());
     options.allow = allow.collect::<Result<_, _>>()?;
-    options.basic_auth = request.basic_auth.map(|request| {
-        let mut auth = BasicAuth::default();
-        auth.users = request.users;
-        auth.realm = request.realm;
-        auth.user_header = request.user_header;
-        auth.remove_header = request.remove_header;
-        auth
+    options.basic_auth = request.basic_auth.map(|request| BasicAuth {
+        users: request.users,
+        realm: request.realm,
+        user_header: request.user_header,
+        remove_header: request.remove_header,
     });
-    options.forward_auth = request.forward_auth.map(|request| {
-        let mut auth = ForwardAuth::default();
-        auth.url = request.url;
-        auth.request_headers = request.request_headers;
-        auth.response_headers = request.response_headers;
-        auth
+    options.forward_auth = request.forward_auth.map(|request| ForwardAuth {
+        url: request.url,
+        request_headers: request.request_headers,
+        response_headers: request.response_headers,
     });
     options.strip_prefix = request.strip_prefix;
     options.request_headers = request.request_headers;

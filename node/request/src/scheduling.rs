@@ -93,8 +93,10 @@ pub fn scheduling_request(spec: &JobSpec) -> JobRequest {
         };
         (name.clone(), policy)
     });
-    let mut batch = Batch::default();
-    batch.max_parallel = spec.batch.max_parallel;
+    let batch = Batch {
+        max_parallel: spec.batch.max_parallel,
+        ..Batch::default()
+    };
     // The omitted features still restrict the job to the nodes that support them.
     let mut constraints = spec.constraints.clone();
     let implied = spec.implied_constraints().into_iter();

@@ -146,7 +146,6 @@ fn target_into_request(target: PerformanceTarget, source: Option<&TargetSource>)
         PerformanceTarget::P95(micros) => request.p95 = Some(millis(micros.div_ceil(1_000))),
         PerformanceTarget::Rate(rate) => request.rate = Some(units(rate)),
         PerformanceTarget::Finish(ms) => request.finish = Some(millis(ms)),
-        _ => {}
     }
     request
 }
@@ -192,16 +191,18 @@ pub(crate) fn take_sizing(
     let total = job
         .progress_total
         .map(|total| thousandths("progress.total", total));
-    let mut sizing = Sizing::default();
-    sizing.target = target.as_ref().map(target_from_request).transpose()?;
-    sizing.source = source_from_request(target.unwrap_or_default())?;
-    sizing.count = job.max_count.map(|max| Bounds::new(spec.count, Some(max)));
-    sizing.cpu = cpu.or_else(|| is_auto.then_some(AUTO_CPU));
-    sizing.sleep_after_ms = sleep_after.transpose()?;
-    sizing.total = total.transpose()?;
-    sizing.file = job.progress_file.take();
-    sizing.pipe = job.progress_pipe;
-    sizing.memory = memory;
+    let sizing = Sizing {
+        target: target.as_ref().map(target_from_request).transpose()?,
+        source: source_from_request(target.unwrap_or_default())?,
+        count: job.max_count.map(|max| Bounds::new(spec.count, Some(max))),
+        cpu: cpu.or_else(|| is_auto.then_some(AUTO_CPU)),
+        sleep_after_ms: sleep_after.transpose()?,
+        total: total.transpose()?,
+        file: job.progress_file.take(),
+        pipe: job.progress_pipe,
+        memory,
+        ..Sizing::default()
+    };
     spec.set_sizing(sizing);
     Ok(())
 }

@@ -27,7 +27,6 @@ const UNKNOWN_VARIANCE: f64 = 0.04;
 
 /// The result of [`Learned::attribute`].
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Attribution {
     /// The values to record, as logarithms of seconds. Values that only confirm a settled estimate are omitted.
     pub values: Vec<(Pair, f64)>,

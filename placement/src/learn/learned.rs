@@ -174,7 +174,6 @@ impl Learned {
     }
 
     /// Replaces the logarithm of the slowdown that a noisy class causes in a service.
-    #[doc(hidden)]
     pub fn learn_stall(&mut self, noisy: ClassId, victim: ClassId, known: Option<CellEstimate>) {
         self.stalls.remove(&(noisy, victim));
         if let Some(known) = known.filter(|it| {
@@ -185,7 +184,6 @@ impl Learned {
     }
 
     /// The services that a class stalls, each with its slowdown.
-    #[doc(hidden)]
     pub fn victims(&self, noisy: ClassId) -> impl Iterator<Item = (ClassId, f64)> {
         let all = self
             .stalls
@@ -194,7 +192,6 @@ impl Learned {
     }
 
     /// The services that any class stalls, possibly repeated.
-    #[doc(hidden)]
     pub fn all_victims(&self) -> impl Iterator<Item = ClassId> {
         self.stalls.keys().map(|(_, victim)| *victim)
     }
@@ -377,7 +374,6 @@ impl Learned {
     }
 
     /// Number of run time observations of a class on one platform. Old ones count less.
-    #[doc(hidden)]
     pub fn timed_on(&self, class: ClassId, platform: &str) -> f64 {
         let cell = || {
             self.rows

@@ -58,7 +58,6 @@ impl PlatformId {
 
 /// The condition under which a class was measured: a platform and a neighbour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Pair {
     /// The platform.
     pub platform: PlatformId,
@@ -95,7 +94,6 @@ impl Pair {
 
 /// The measurements of a class under one condition.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct PairCell {
     /// The condition.
     pub pair: Pair,

@@ -9,7 +9,6 @@ const HOLD_STEPS: usize = 30;
 ///
 /// A worker that is stopped may lose its item. While items wait, every worker has one, so a shorter queue removes
 /// only the workers for which there is no item at all.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct BacklogController {
     /// The number of workers that may have had an item, in each of the last steps.

@@ -126,7 +126,6 @@ impl DeadlineController {
 
 /// The size that a task without progress reports needs after `spent` CPU seconds, if its class predicts `work` of them.
 /// A task that exceeds the prediction is assumed to need half as much again. `used` is its present use in cores.
-#[doc(hidden)]
 pub fn size_by_cpu_time(spent: f64, work: f64, used: f64, (elapsed, allowed): (f64, f64)) -> f64 {
     // A guess must not take a whole machine as the deadline nears, or grow after it.
     let time = if elapsed < allowed {
@@ -144,7 +143,6 @@ pub fn is_worth_moving(elapsed: f64, left: f64, again: f64, allowed: f64) -> boo
 
 /// The run time of a class as a function of its size, by Amdahl's law.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct ScaleUp {
     /// The CPU seconds of a task.
     pub work: f64,

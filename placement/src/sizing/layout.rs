@@ -15,7 +15,6 @@ const MUCH_SLOWER: f64 = 0.7;
 
 /// A task of a service, placed or not.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Replica {
     /// Its reservation in millicores.
     pub size: u32,
@@ -56,7 +55,6 @@ impl Replica {
 
 /// The changes that are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Limits {
     /// The size of a task in millicores.
     pub cpu: Bounds<u32>,
@@ -82,7 +80,6 @@ impl Limits {
 
 /// The next change of a service.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Adjustment {
     /// The new size of each replica, in millicores.
     pub sizes: Vec<u32>,

@@ -90,7 +90,6 @@ impl RightSizer {
     }
 
     /// The memory that the task has needed so far, if any was measured.
-    #[doc(hidden)]
     pub fn peak_memory(&self) -> Option<u64> {
         (self.memory.get() > 0).then(|| self.memory())
     }

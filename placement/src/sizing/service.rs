@@ -60,7 +60,6 @@ const MAX_IDLE_USE: f64 = 0.05;
 
 /// The quantity that a service's target limits.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum Goal {
     /// The 95th percentile of the latency, in seconds.
     Latency(f64),
@@ -70,7 +69,6 @@ pub enum Goal {
 
 /// The activity of one ready task in one period. With [`Goal::Rate`], `done` is its progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Activity {
     /// Its reservation.
     pub size: f64,
@@ -94,7 +92,6 @@ pub struct Activity {
 
 /// The values that a controller has learned.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Tuning {
     /// The factor of the square root of the load.
     pub margin: f64,
@@ -106,7 +103,6 @@ pub struct Tuning {
 
 /// The capacity that a service should have, in cores of the fastest platform.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Requirement {
     /// Requests per second.
     pub rate: f64,
@@ -264,7 +260,6 @@ impl ServiceController {
     }
 
     /// The percentage of server errors, once they have missed the target for more than a minute.
-    #[doc(hidden)]
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // Casts from floats saturate.
     pub fn error_percentage(&self) -> Option<u8> {
         let (seconds, share) = self.errors;
@@ -288,7 +283,6 @@ impl ServiceController {
     }
 
     /// Sets whether the service could have more tasks than it has.
-    #[doc(hidden)]
     pub const fn allow_more_tasks(&mut self, is_allowed: bool) {
         self.can_add_tasks = is_allowed;
     }

@@ -12,7 +12,6 @@ const BUCKETS_PER_DOUBLING: f64 = 8.0;
 /// report loses nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct RequestCounts {
     /// HTTP requests that were sent to the task.
     #[serde(rename = "a")]

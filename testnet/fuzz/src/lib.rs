@@ -3,8 +3,6 @@
 //!
 //! An internal package, without a stable API.
 
-#![doc(hidden)]
-
 pub mod frames;
 pub mod job_files;
 pub mod log_entries;

@@ -4,7 +4,6 @@
 //! ticks. A seed fixes the schedule, but not the order of a daemon's tasks within a tick. Files are real, and a crash
 //! loses no completed write.
 
-#![doc(hidden)]
 // A failure here is that of a test.
 #![allow(clippy::unwrap_used)]
 

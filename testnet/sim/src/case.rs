@@ -75,7 +75,6 @@ pub struct SimSettings {
 /// The settings by which a case's jobs share the cluster. A machine's named resources are among its labels; see
 /// [`starling_placement::items::labels`].
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct SharingSettings {
     /// The projects that have a weight or a quota.
     pub projects: Vec<Project>,
@@ -103,7 +102,6 @@ impl SharingSettings {
 
 /// A job's name, project, priority, named resources and placement rules.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct JobOptions {
     /// The name by which `near` and `apart` refer to the job. May be empty.
     pub name: String,
@@ -126,7 +124,6 @@ impl JobOptions {
 
 /// A project's settings. They apply from the start.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Project {
     /// The project's name.
     pub name: String,
@@ -138,7 +135,6 @@ pub struct Project {
 
 /// The drain of a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Drain {
     /// Start of the drain.
     pub at: Duration,
@@ -541,7 +537,3 @@ impl Default for Network {
         }
     }
 }
-
-/// The former name of [`EstimateSource`].
-#[deprecated = "renamed to `EstimateSource`"]
-pub use self::EstimateSource as Beliefs;

@@ -9,7 +9,6 @@ mod copied;
 mod dishonest;
 mod faults;
 mod locked;
-#[doc(hidden)]
 pub mod mixed;
 mod ordered;
 mod remote;
@@ -171,7 +170,3 @@ fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
         text.unwrap_or_else(|| "panic without a message".to_owned())
     })
 }
-
-/// The former name of [`FaultProfile`].
-#[deprecated = "renamed to `FaultProfile`"]
-pub use self::FaultProfile as Weather;

@@ -17,7 +17,6 @@ use crate::truth::log_normal;
 
 /// The behaviour of the tasks of a job. See [`World::set_workload`](crate::sim::World::set_workload).
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Workload {
     /// The model of the tasks.
     pub kind: Kind,
@@ -45,7 +44,6 @@ pub struct Workload {
 
 /// The model of a workload's tasks.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum Kind {
     /// The tasks answer requests from the ingress nodes.
     Requests(App),
@@ -116,7 +114,6 @@ impl Workload {
 
 /// The true record of a workload.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Load<'a> {
     /// Its requests in each minute of the world's time.
     pub minutes: &'a [Minute],
@@ -134,7 +131,6 @@ pub struct Load<'a> {
 
 /// A computation whose speed depends on its number of cores.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Program {
     /// Points of cores and speed, in ascending order. A task uses at most the cores of the last point.
     pub curve: Vec<(f64, f64)>,

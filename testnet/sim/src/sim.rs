@@ -47,7 +47,6 @@ pub use execute::{Durations, End, Runs, SLOW_STOP};
 pub use lan::Lan;
 pub use machine::{Machine, Machines};
 pub use network::Network;
-#[doc(hidden)]
 pub use run::{Finished, config, resume, run_ranked};
 pub use run::{Watch, run, run_with_replicas};
 pub use signer::SimSigner;

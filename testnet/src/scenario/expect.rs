@@ -46,10 +46,6 @@ enum Unit {
     Flag,
 }
 
-/// Metrics that can be expected in addition to the report measures.
-#[deprecated = "included in `report::names`"]
-pub const BESIDES: [&str; 2] = ["converged", "duplicate_seconds"];
-
 fn unit(metric: &str) -> Option<Unit> {
     match metric {
         "converged" => Some(Unit::Flag),

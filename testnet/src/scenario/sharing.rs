@@ -78,12 +78,14 @@ pub(crate) fn job_options(
             .transpose()?;
         Ok(names.into_iter().flatten().map(|(_, name)| name).collect())
     };
-    let mut options = JobOptions::default();
-    options.name = text("name")?.unwrap_or_default();
-    options.project = text("project")?.unwrap_or_default();
-    options.progress = table
-        .get("progress")
-        .map_or(Ok(false), |value| value.flag())?;
+    let mut options = JobOptions {
+        name: text("name")?.unwrap_or_default(),
+        project: text("project")?.unwrap_or_default(),
+        progress: table
+            .get("progress")
+            .map_or(Ok(false), |value| value.flag())?,
+        ..JobOptions::default()
+    };
     let sharing = &mut options.sharing;
     if let Some(value) = table.get("priority") {
         let priority = value.text("\"batch\"")?.parse();
@@ -166,11 +168,14 @@ impl DrainSpec {
     pub(super) fn read(root: &Table<'_>) -> Result<Vec<Self>, ScenarioError> {
         let one = |table: &Table<'_>| {
             let machine = table.need("machine", "machine = \"n0\"")?;
-            let mut drain = Drain::default();
-            drain.at = table.need("at", "at = \"30s\"")?.time()?;
             let time = |key: &str| table.get(key).map(|value| value.time()).transpose();
-            drain.deadline = time("deadline")?.unwrap_or(Duration::MAX);
-            drain.length = time("for")?;
+            let drain = Drain {
+                at: table.need("at", "at = \"30s\"")?.time()?,
+                deadline: time("deadline")?.unwrap_or(Duration::MAX),
+                length: time("for")?,
+                // The name is resolved when all machines are known.
+                machine: 0,
+            };
             Ok(Self {
                 machine: machine.text("the name of a machine")?.to_owned(),
                 at: machine.at,

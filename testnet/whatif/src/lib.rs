@@ -10,8 +10,6 @@
 //!
 //! An internal package of `starling-testnet`, without a stable API.
 
-#![doc(hidden)]
-
 mod apply;
 mod boot;
 mod cluster;

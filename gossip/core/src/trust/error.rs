@@ -6,7 +6,6 @@ use starling_types::trust::{EntryError, KeyId};
 
 /// The reason why an entry, a join request or a redemption was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[non_exhaustive]
 pub enum TrustError {
     /// The cluster still uses only its shared secret.
     #[error("this cluster has no membership log; `starling trust enable` creates one")]

@@ -36,7 +36,6 @@ const MAX_INVALID: usize = 4;
 
 /// The result of [`Log::merge`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Merged {
     /// Number of new entries. They are the last ones of [`Log::entries`].
     pub added: usize,

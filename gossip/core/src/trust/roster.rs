@@ -25,7 +25,6 @@ pub enum Mode {
 
 /// A node that the log lists as a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Membership {
     /// Its role.
     pub role: NodeRole,
@@ -40,13 +39,11 @@ pub struct Membership {
     /// The time of its first admission.
     pub since: Time,
     /// The length of the log's longest chain before its first admission. Unlike a time, it does not depend on a clock.
-    #[doc(hidden)]
     pub seniority: usize,
 }
 
 /// A node that was expelled.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Expulsion {
     /// Its last known name.
     pub name: String,
@@ -62,7 +59,6 @@ pub struct Expulsion {
 
 /// The reason why an admission needs confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Suspension {
     /// The token's uses were spent on another side of a partition.
     SurplusUse,
@@ -87,7 +83,6 @@ impl fmt::Display for Suspension {
 
 /// A node that is not a member until an admin confirms it with [`Action::Grant`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Suspended {
     /// Its name when it joined.
     pub name: String,
@@ -101,7 +96,6 @@ pub struct Suspended {
 
 /// A join token and its use so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct InviteState {
     /// The token's terms.
     pub invite: Invite,
@@ -137,7 +131,6 @@ impl InviteState {
 
 /// An API credential and its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CredentialState {
     /// The credential's terms.
     pub credential: Credential,
@@ -169,7 +162,6 @@ impl CredentialState {
     }
 
     /// Checks that the credential, and its invitation if that is unused, has not expired at the wall-clock time `date`.
-    #[doc(hidden)]
     pub fn check_expiry(&self, date: Time) -> Result<(), TrustError> {
         let deadline = self.deadlines().into_iter().flatten().min();
         expiry::check(deadline, (self.created, self.passed), date)
@@ -187,7 +179,6 @@ impl CredentialState {
 
 /// A disagreement that the log cannot settle, so that nodes may differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Conflict {
     /// An entry is ignored, because it contradicts one that this node saw first.
     Disputed {
@@ -229,7 +220,6 @@ impl Conflict {
     }
 
     /// The conflict and its remedy, with the nodes as `name` shows them.
-    #[doc(hidden)]
     pub fn describe(&self, name: impl Fn(&NodeId) -> String) -> String {
         let (signer, action) = match self {
             Self::Disputed { signer, action, .. } | Self::Kept { signer, action, .. } => {
@@ -297,19 +287,16 @@ impl Roster {
     }
 
     /// The latest upgrade, and its entry.
-    #[doc(hidden)]
     pub const fn upgrade(&self) -> Option<&(EntryHash, Upgrade)> {
         self.upgrade.as_ref()
     }
 
     /// The reason why the latest upgrade was halted, if it was.
-    #[doc(hidden)]
     pub fn upgrade_halt(&self) -> Option<&str> {
         self.upgrade_halt.as_deref()
     }
 
     /// The projects that are isolated or have had a deployer. The jobs of a revoked deployer may still run.
-    #[doc(hidden)]
     pub fn restricted_projects(&self) -> BTreeSet<&str> {
         let roles = self.credentials.values().map(|it| &it.credential.role);
         let deployed = roles.filter_map(|role| match role {
@@ -438,7 +425,6 @@ impl Roster {
     }
 
     /// The entry that isolates a project. The user ID follows from the name, so both sides of a partition choose the same.
-    #[doc(hidden)]
     pub fn isolation(&self, project: &str) -> Action {
         let fnv = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
         let offset =

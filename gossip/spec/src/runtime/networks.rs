@@ -12,13 +12,10 @@ use crate::error::SpecError;
 /// The DNS domain of Kubernetes Services.
 pub const CLUSTER_DOMAIN: &str = "cluster.local";
 /// The suffix of an alias which states that a headless Service also lists the tasks that are not ready.
-#[doc(hidden)]
 pub const UNREADY_MARK: &str = ".unready";
 /// Stands between the name of a port and that of its headless Service, in an alias that has the port's number.
-#[doc(hidden)]
 pub const PORT_MARK: &str = ".port.";
 /// The network that the pods of all projects share, unless their project is isolated.
-#[doc(hidden)]
 pub const POD_NETWORK: &str = "kubernetes";
 /// Maximum length of a dotted name, in bytes.
 const MAX_DOMAIN: usize = 253;
@@ -27,7 +24,6 @@ const MAX_EXTENDED_ALIASES: usize = 256;
 
 /// A name of a container in a network: `NAME`, or `NAME:PORT=TASK_PORT` with an optional `/udp`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Alias<'a> {
     /// The name that other containers resolve.
     pub name: &'a str,
@@ -37,7 +33,6 @@ pub struct Alias<'a> {
 
 /// A port of an alias, and the port of the task to which it is forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PortMap {
     /// The protocol of both ports.
     pub transport: Transport,
@@ -80,7 +75,6 @@ impl PortMap {
 /// The options with which a node creates a network. Omitted options use the container runtime's defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct NetworkOptions {
     /// Options of the bridge driver, for example `com.docker.network.driver.mtu`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

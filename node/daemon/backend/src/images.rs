@@ -38,8 +38,12 @@ impl Candidate {
         };
         let created_ms = millis(&details.created).unwrap_or(0);
         let tagged_ms = millis(&details.tagged).filter(|_| !details.cached);
-        let mut image = ImageId::default();
-        (image.arch, image.id, image.node) = (offer.arch.clone(), offer.id.clone(), node.clone());
+        let mut image = ImageId {
+            arch: offer.arch.clone(),
+            id: offer.id.clone(),
+            node: node.clone(),
+            ..ImageId::default()
+        };
         image.fingerprint.clone_from(&details.fingerprint);
         image.repo_digest.clone_from(&details.repo_digest);
         image.tagged_at_ms = created_ms.max(tagged_ms.unwrap_or(0));
@@ -286,9 +290,14 @@ mod tests {
 
     /// An amd64 image that a user built on a node at a time. The node `here` resolves the name.
     fn built(id: &str, node: &str, at_ms: u64) -> Candidate {
-        let mut image = ImageId::default();
-        (image.arch, image.id, image.node) = ("amd64".into(), id.into(), node.into());
-        (image.fingerprint, image.tagged_at_ms) = (id.into(), at_ms);
+        let image = ImageId {
+            arch: "amd64".into(),
+            id: id.into(),
+            node: node.into(),
+            fingerprint: id.into(),
+            tagged_at_ms: at_ms,
+            ..ImageId::default()
+        };
         Candidate {
             image,
             created_ms: at_ms,

@@ -616,8 +616,6 @@ impl Driver {
                     let events = self.parts.volume_events.0.clone();
                     self.parts.volumes.change_volumes(effect, events);
                 }
-                #[allow(deprecated)] // The engine never emits them.
-                Effect::CopyVolume { .. } | Effect::UnpackVolume { .. } => {}
                 Effect::Reply { .. } | Effect::Event(_) => reports.push(effect),
                 Effect::Confirm(job) => self.own.push_back(Input::Durable(job)),
                 Effect::Left => self.left = true,

@@ -1,6 +1,5 @@
 //! One machine's node: the engine, driven by the network, the executor, the disk and the clock.
 
-#![doc(hidden)]
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 

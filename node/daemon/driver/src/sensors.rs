@@ -130,10 +130,14 @@ fn read(
     });
     let mut inputs = vec![Input::CpuTimes(times.collect())];
     let usage = sensor.usage(sized).into_iter().map(|task| {
-        let mut usage = TaskUsage::default();
-        (usage.cpu, usage.memory, usage.position) = (task.cpu, task.memory, task.position);
-        (usage.throttled, usage.io_bytes) = (task.throttled, task.io_bytes);
-        usage.read_bytes = task.read_bytes;
+        let usage = TaskUsage {
+            cpu: task.cpu,
+            memory: task.memory,
+            position: task.position,
+            throttled: task.throttled,
+            io_bytes: task.io_bytes,
+            read_bytes: task.read_bytes,
+        };
         (task.task, task.epoch, usage)
     });
     if usage.len() > 0 {

@@ -23,7 +23,6 @@ pub struct TaskSettings<'a> {
 
 /// A flag of [`TaskSettings`] that is invalid on this machine.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum SettingsError {
     #[error("--task-user: {0}")]
     TaskUser(#[source] UserError),

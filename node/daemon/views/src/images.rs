@@ -30,9 +30,12 @@ pub fn view(image: ImageId) -> ImageIdView {
 }
 
 pub fn from_view(view: ImageIdView) -> ImageId {
-    let mut image = ImageId::default();
-    (image.arch, image.id, image.node) = (view.arch, view.id, view.node);
-    (image.fingerprint, image.repo_digest) = (view.fingerprint, view.repo_digest);
-    image.tagged_at_ms = view.tagged_at_ms;
-    image
+    ImageId {
+        arch: view.arch,
+        id: view.id,
+        node: view.node,
+        fingerprint: view.fingerprint,
+        repo_digest: view.repo_digest,
+        tagged_at_ms: view.tagged_at_ms,
+    }
 }

@@ -20,7 +20,6 @@ pub fn kind_and_value(target: PerformanceTarget) -> (TargetKind, f64) {
         PerformanceTarget::Rate(rate) => (TargetKind::Rate, rate as f64 / 1e3),
         PerformanceTarget::Finish(ms) => (TargetKind::Finish, ms as f64),
         PerformanceTarget::Backlog(items) => (TargetKind::Backlog, items.into()),
-        _ => (TargetKind::Other, 0.0),
     }
 }
 
@@ -48,7 +47,6 @@ const fn state(state: sizing::TargetState) -> TargetState {
         sizing::TargetState::Asleep => TargetState::Asleep,
         sizing::TargetState::Unmeasured => TargetState::Unmeasured,
         sizing::TargetState::NotMet => TargetState::NotMet,
-        _ => TargetState::Other,
     }
 }
 

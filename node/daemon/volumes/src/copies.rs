@@ -96,7 +96,6 @@ impl VolumeTransfers {
                 VolumeEvent::Cleared { volume, result }
             }
             .boxed(),
-            other => return tracing::error!(?other, "unknown operation on volumes"),
         };
         tokio::spawn(async move { events.send(answer.await).await });
     }

@@ -12,7 +12,6 @@ use super::Engine;
 use crate::addresses::{AddressAction, Readiness, STANDBY_LABEL, State, User};
 use crate::effect::Effects;
 
-#[doc(hidden)]
 impl Engine {
     /// The actions since the last call. A driver that has sent `AddressInput::Start` takes them after each tick.
     pub fn take_address_actions(&mut self) -> Vec<AddressAction> {

@@ -43,7 +43,6 @@ impl Removals {
 
 impl Engine {
     /// The members that this node has not seen since its start, if they were dead before or it has had time to find them.
-    #[doc(hidden)]
     pub fn missing_members(&self) -> impl Iterator<Item = Member<'_>> {
         let unseen: Vec<_> = self.members.unseen(&self.gossip).collect();
         let is_linked = unseen.len() + self.gossip.member_count() <= self.config.gossip.link_limit;
@@ -56,7 +55,6 @@ impl Engine {
     }
 
     /// The name of a member, also if it is missing.
-    #[doc(hidden)]
     pub fn member_name(&self, node: &NodeId) -> Option<&str> {
         let stored = self.members.fixed(node, &self.gossip).map(|it| &*it.name);
         stored.or_else(|| self.gossip.roster().member(node).map(|it| &*it.name))

@@ -8,7 +8,6 @@ use crate::job::{Job, Task};
 
 impl Engine {
     /// Some of the nodes that cannot take a job's tasks now, with the reasons.
-    #[doc(hidden)]
     pub fn exclusions(&self, job: &Job) -> Vec<(NodeId, Exclusion)> {
         self.owner.exclusions(job, &self.gossip)
     }

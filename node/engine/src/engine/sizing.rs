@@ -20,7 +20,6 @@ impl Engine {
     }
 
     /// Whether a task on this node has the lowest CPU weight, because it would stall a service.
-    #[doc(hidden)]
     pub fn yields(&self, task: TaskId) -> bool {
         self.host.yields(task)
     }

@@ -17,7 +17,6 @@ use crate::volumes::manager::{Manager, OwnedJobs};
 
 /// The state of a volume on its home.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct VolumeStatus {
     /// The volume's name.
     pub volume: String,
@@ -107,7 +106,6 @@ impl Engine {
     }
 
     /// The best node to promote a volume's newest reachable copy for a job, if one could run it.
-    #[doc(hidden)]
     pub fn next_home(&self, volume: &str, spec: &JobSpec) -> Option<NodeId> {
         let lost = [self.volumes.get(volume)?];
         self.volumes.successor(spec, &[], &lost, &self.gossip)

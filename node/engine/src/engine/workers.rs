@@ -37,14 +37,12 @@ impl Engine {
     }
 
     /// The evidence that this node owns a job. [`Self::check_claim`] accepts it like that of a host.
-    #[doc(hidden)]
     pub fn owner_proof(&self, job: JobId) -> Option<ClaimProof> {
         let spec = Arc::clone(&self.job(job)?.spec);
         Some(self.proofs.owner_proof(job, spec))
     }
 
     /// Whether this node may start tasks of a job that it owns. A worker needs the signature of a current admin.
-    #[doc(hidden)]
     pub fn is_signed(&self, job: JobId) -> bool {
         self.proofs.is_authorized(job, &self.gossip)
     }
@@ -139,7 +137,6 @@ impl Engine {
     }
 
     /// Whether a node has certainly had a job's spec. `None` if it was never allowed to.
-    #[doc(hidden)]
     pub fn exposure(&self, job: &crate::Job, node: &NodeId) -> Option<bool> {
         let roster = self.gossip.roster();
         let is_certain = job.lists(node)

@@ -10,7 +10,6 @@ const MAX_REFUSALS: usize = 8;
 
 /// The candidates that a scout offered from its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Offer {
     /// The scout.
     pub scout: NodeId,

@@ -106,7 +106,6 @@ pub struct Task {
 
 /// The state of a task that only the acting owner has. It is neither stored nor replicated.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct TaskStatus {
     /// The progress that the current instance has reported, if any.
     pub progress: Option<Progress>,
@@ -123,7 +122,6 @@ pub struct TaskStatus {
     /// Whether the current instance has been ready at any time.
     pub was_ready: bool,
     /// When the current instance first became ready, if this owner has followed it from its start.
-    #[doc(hidden)]
     pub first_ready: Option<Time>,
     /// Number of crashes in a row, without a clean exit, a move or five minutes of running between them.
     pub crash_streak: u32,

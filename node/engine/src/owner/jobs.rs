@@ -129,8 +129,10 @@ mod tests {
         jobs.insert(job(1, 3));
         jobs.add_open(3);
         assert_eq!(jobs.check(ME), Ok(()));
-        let mut scale = Scale::default();
-        (scale.version, scale.count) = (1, 5);
+        let scale = Scale {
+            version: 1,
+            count: 5,
+        };
         assert_eq!(jobs.rescale(JobId(1), scale), 3..5);
         assert_eq!(jobs.held_tasks(), 5);
         assert!(

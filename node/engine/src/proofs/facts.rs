@@ -55,9 +55,11 @@ pub(crate) fn digest(spec: &JobSpec) -> Fingerprint {
         fixed.after.clear();
     }
     if !spec.sizing.is_default() {
-        let mut shape = Sizing::default();
-        shape.cpu = spec.sizing.cpu.map(|_| AUTO_CPU);
-        shape.memory = spec.sizing.memory.map(|_| AUTO_MEMORY);
+        let mut shape = Sizing {
+            cpu: spec.sizing.cpu.map(|_| AUTO_CPU),
+            memory: spec.sizing.memory.map(|_| AUTO_MEMORY),
+            ..Sizing::default()
+        };
         shape.file.clone_from(&spec.sizing.file);
         shape.source.clone_from(&spec.sizing.source);
         // Distinguishes the job from one without sizing settings.
@@ -97,8 +99,10 @@ mod tests {
     #[test]
     fn owners_choose_only_the_values_that_have_a_range() {
         let mut spec = JobSpec::default();
-        let mut sizing = Sizing::default();
-        sizing.cpu = Some(Bounds::new(100, Some(2_000)));
+        let mut sizing = Sizing {
+            cpu: Some(Bounds::new(100, Some(2_000))),
+            ..Sizing::default()
+        };
         assert!(!permits_sizing(&spec, &sizing));
         spec.set_sizing(sizing.clone());
         let signed = digest(&spec);

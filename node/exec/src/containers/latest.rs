@@ -78,12 +78,12 @@ fn is_rate_limit(error: &str) -> bool {
 pub(super) struct Pauses(Mutex<BTreeMap<String, Instant>>);
 
 fn describe(repo_digest: String, image: Option<&ImageInspect>) -> Latest {
-    let image = image.map(|image| {
-        let mut id = ImageId::default();
-        id.arch = image.architecture.clone().unwrap_or_default();
-        id.id = image.id.clone().unwrap_or_default();
-        (id.fingerprint, id.repo_digest) = (fingerprint(image), repo_digest.clone());
-        id
+    let image = image.map(|image| ImageId {
+        arch: image.architecture.clone().unwrap_or_default(),
+        id: image.id.clone().unwrap_or_default(),
+        fingerprint: fingerprint(image),
+        repo_digest: repo_digest.clone(),
+        ..ImageId::default()
     });
     Latest { repo_digest, image }
 }

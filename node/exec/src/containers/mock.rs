@@ -352,13 +352,15 @@ async fn a_sandbox_is_not_created_before_the_images_of_all_steps_are_present() {
         };
         (status, body.to_owned(), Duration::ZERO)
     });
-    let mut step = Step::default();
-    step.name = "first".into();
-    step.container = Some(Box::new(Container {
-        image: "absent".into(),
-        pull: Pull::Never,
-        ..Container::default()
-    }));
+    let step = Step {
+        name: "first".into(),
+        container: Some(Box::new(Container {
+            image: "absent".into(),
+            pull: Pull::Never,
+            ..Container::default()
+        })),
+        ..Step::default()
+    };
     let task = Launch {
         steps: vec![step],
         ..launch()

@@ -118,11 +118,14 @@ services:
         let mut file = parse(&[("compose.yaml", text)], Asked::default()).unwrap();
         assert_eq!(file.warnings, [""; 0]);
         let job = file.jobs.remove(0).job;
-        let mut sizing = Sizing::default();
-        sizing.target = Some(PerformanceTarget::P95(200_000));
-        (sizing.count, sizing.cpu) = (Some(Bounds::new(2, Some(8))), Some(AUTO_CPU));
-        sizing.memory = Some(Bounds::new(64 << 20, Some(2 << 30)));
-        sizing.sleep_after_ms = Some(900_000);
+        let sizing = Sizing {
+            target: Some(PerformanceTarget::P95(200_000)),
+            count: Some(Bounds::new(2, Some(8))),
+            cpu: Some(AUTO_CPU),
+            memory: Some(Bounds::new(64 << 20, Some(2 << 30))),
+            sleep_after_ms: Some(900_000),
+            ..Sizing::default()
+        };
         assert_eq!(spec_from_request(job).unwrap().sizing, sizing);
     }
 

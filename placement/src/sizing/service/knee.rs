@@ -12,7 +12,6 @@ const LIGHT: f64 = 0.1;
 
 impl ServiceController {
     /// Whether the load of tasks is measured in requests of a fixed cost, because they hardly compute.
-    #[doc(hidden)]
     pub fn counts_requests(&self) -> bool {
         matches!(self.goal, Goal::Latency(_))
             && self.tuning.cost.is_some()

@@ -16,7 +16,6 @@ const CLIENT_STEP: f64 = 0.01;
 
 /// A program that answers requests. Each request takes a worker, computes on one core, and then waits.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct App {
     /// Mean work per request.
     pub cpu: f64,
@@ -51,7 +50,6 @@ impl App {
 
 /// The requests that arrived in one minute.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Minute {
     /// Their number.
     pub requests: u64,

@@ -11,16 +11,13 @@ use super::queue::Action;
 use super::world::World;
 
 /// With this variable, no node can fetch the content of a job.
-#[doc(hidden)]
 pub const UNFETCHABLE: &str = "SIM_UNFETCHABLE";
 
 /// With this variable, the tasks of a workload answer every request with a server error.
-#[doc(hidden)]
 pub const BROKEN: &str = "SIM_BROKEN";
 
 impl World {
     /// Like [`World::command`], for a change of declarations.
-    #[doc(hidden)]
     pub fn declare(&mut self, node: NodeId, change: Change) -> RequestId {
         self.request_step(node, |request| Step::Declare(request, change))
     }
@@ -40,7 +37,6 @@ impl World {
     }
 
     /// The size of all frames so far.
-    #[doc(hidden)]
     pub const fn bytes_sent(&self) -> u64 {
         self.tally.messages.spread_bytes + self.tally.messages.placement_bytes
     }

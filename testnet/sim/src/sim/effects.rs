@@ -77,8 +77,6 @@ impl World {
                     }
                 }
                 Effect::Volume(effect) => self.change_volumes(at, effect),
-                #[allow(deprecated)] // The engine never emits them.
-                Effect::CopyVolume { .. } | Effect::UnpackVolume { .. } => {}
                 Effect::Reply { request, reply } => self.replied(request, reply),
                 Effect::Confirm(job) => {
                     self.push(self.now, at, Action::Input(Box::new(Input::Durable(job))));

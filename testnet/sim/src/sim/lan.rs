@@ -20,7 +20,6 @@ const LATENCY: Duration = Duration::from_micros(200);
 const STRANGER: u32 = u32::MAX;
 
 /// The machines with the same subnet in their label share a segment.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Lan {
     /// Whether daemons hold addresses. It takes effect when they start.
@@ -48,7 +47,6 @@ const fn mac(machine: u32) -> Mac {
     Mac([2, 0, a, b, c, d])
 }
 
-#[doc(hidden)]
 impl World {
     /// The machines whose kernel has an address.
     pub fn address_holders(&self, address: IpAddr) -> Vec<NodeId> {

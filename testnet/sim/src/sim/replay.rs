@@ -13,7 +13,6 @@ use super::world::{Options, World};
 impl World {
     /// Creates a world whose machines have these IDs and this stored state, and boots none of them. Copies of volumes
     /// are unpacked at a constant rate.
-    #[doc(hidden)]
     pub fn from_state(
         seed: u64,
         mut options: Options,
@@ -37,7 +36,6 @@ impl World {
     }
 
     /// Adds a running task to a machine that has not booted yet.
-    #[doc(hidden)]
     pub fn add_task(&mut self, node: NodeId, task: TaskId, spec: &Arc<JobSpec>, size: Resources) {
         let Some(at) = self.machines.find(&node) else {
             return;
@@ -49,7 +47,6 @@ impl World {
     }
 
     /// Like [`World::run_for`], without the world's own checks. They presume that it has seen every task start.
-    #[doc(hidden)]
     pub fn run_unchecked(&mut self, length: Duration) {
         let end = self.now + length;
         while self.step(end) {}

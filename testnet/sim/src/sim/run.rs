@@ -57,7 +57,6 @@ pub fn run_with_replicas(
 }
 
 /// An outcome, with the details that only the production engine has.
-#[doc(hidden)]
 pub struct Finished {
     pub outcome: Outcome,
     pub replicas: Replicas,
@@ -66,7 +65,6 @@ pub struct Finished {
 }
 
 /// Like [`run`], optionally with a custom rule for ranking nodes.
-#[doc(hidden)]
 pub fn run_ranked(
     case: &Case,
     name: &str,
@@ -90,7 +88,6 @@ pub fn run_ranked(
 /// Plays the faults of a case on a world that [began in a real cluster's state](World::from_state). `nodes` and `jobs`
 /// are the case's machines and jobs in that world. The world's own checks presume that it has seen every task start, so
 /// they are off.
-#[doc(hidden)]
 pub fn resume(
     mut world: World,
     (nodes, jobs): (&[NodeId], &[JobId]),
@@ -199,7 +196,6 @@ fn drive(mut world: World, case: &Case, name: &str, mut watch: Watch<'_>) -> Fin
 }
 
 /// The settings of each engine in a case.
-#[doc(hidden)]
 pub fn config(case: &Case, policy: Policy) -> Config {
     let usual = Config::default();
     Config {

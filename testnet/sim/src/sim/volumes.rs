@@ -45,7 +45,6 @@ pub struct Volumes {
 
 /// A volume on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct VolumeDir {
     /// The time of its last write; none if it is empty.
     pub written: Option<Time>,
@@ -74,7 +73,6 @@ impl Volumes {
     }
 
     /// Whether `status` would report a leftover.
-    #[doc(hidden)]
     pub fn has_diverged(&self) -> bool {
         self.diverged.iter().any(|it| self.disk.contains_key(it))
     }

@@ -87,7 +87,6 @@ pub struct World {
     pub machines: Machines,
     /// The network between them.
     pub network: Network,
-    #[doc(hidden)]
     pub lan: super::Lan,
     /// The engines' events, each with its time and node.
     pub events: Vec<(Time, NodeId, Event)>,
@@ -254,7 +253,6 @@ impl World {
     }
 
     /// Makes all engines, also those that boot later, rank nodes by this rule.
-    #[doc(hidden)]
     pub fn set_ranking(&mut self, ranking: Option<Ranking>) {
         self.ranking = ranking;
         for at in &self.order {

@@ -148,9 +148,12 @@ fn moves_for_a_target() {
     let workload = Workload::compute(Program::linear(4.0, 1_200.0));
     let mut spec = workload.spec("encode", SECOND);
     scene.world.set_workload("encode", workload);
-    let mut sizing = Sizing::default();
-    sizing.target = Some(PerformanceTarget::Finish(1_500_000));
-    (sizing.cpu, sizing.total) = (Some(Bounds::new(100, Some(2_000))), Some(500_000));
+    let sizing = Sizing {
+        target: Some(PerformanceTarget::Finish(1_500_000)),
+        cpu: Some(Bounds::new(100, Some(2_000))),
+        total: Some(500_000),
+        ..Sizing::default()
+    };
     spec.set_sizing(sizing);
     // The other task shows that a restart would help.
     spec.count = 2;

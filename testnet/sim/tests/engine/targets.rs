@@ -42,17 +42,20 @@ const fn range<T: Copy + Ord>(min: T, max: T) -> Option<Bounds<T>> {
 
 /// A target of 500 ms, with 1 to 8 tasks of 0.1 to 2 cores.
 fn p95() -> Sizing {
-    let mut sizing = Sizing::default();
-    sizing.target = Some(PerformanceTarget::P95(500_000));
-    (sizing.count, sizing.cpu) = (range(1, 8), range(100, 2_000));
-    sizing
+    Sizing {
+        target: Some(PerformanceTarget::P95(500_000)),
+        count: range(1, 8),
+        cpu: range(100, 2_000),
+        ..Sizing::default()
+    }
 }
 
 /// Sleep after four minutes, without a target.
 fn sleeping() -> Sizing {
-    let mut sizing = Sizing::default();
-    sizing.sleep_after_ms = Some(240_000);
-    sizing
+    Sizing {
+        sleep_after_ms: Some(240_000),
+        ..Sizing::default()
+    }
 }
 
 /// The constraint to run on one node.

@@ -68,9 +68,11 @@ pub(super) fn spec(workload: &Workload, name: &str) -> JobSpec {
 
 /// Sizing settings with a target and a range of millicores.
 pub(super) fn sizing(target: PerformanceTarget, cpu: Bounds<u32>) -> Sizing {
-    let mut sizing = Sizing::default();
-    (sizing.target, sizing.cpu) = (Some(target), Some(cpu));
-    sizing
+    Sizing {
+        target: Some(target),
+        cpu: Some(cpu),
+        ..Sizing::default()
+    }
 }
 
 /// The sizing settings of a batch job that reports its progress and has `seconds` to finish.

@@ -14,7 +14,6 @@ use crate::trust::retained::{Subject, is_decided};
 use crate::trust::rules::{Status, Verdict};
 
 /// The state that a node stores besides the entries.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Memory {
@@ -26,7 +25,6 @@ pub struct Memory {
     pub(super) passed: BTreeMap<KeyId, Time>,
 }
 
-#[doc(hidden)]
 impl Log {
     pub const fn memory(&self) -> &Memory {
         &self.memory

@@ -12,10 +12,14 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
     let job = task(0).job;
     let (project, name) = ("home".into(), "backup".into());
     let runs = vec![(JobId(1), None), (JobId(2), Some(node(2)))];
-    let mut image = ImageId::default();
-    (image.arch, image.id, image.node) = ("amd64".into(), "sha256:01".into(), "n".into());
-    (image.fingerprint, image.repo_digest) = ("02".into(), "app@sha256:03".into());
-    image.tagged_at_ms = 1_797_000_000_000;
+    let image = ImageId {
+        arch: "amd64".into(),
+        id: "sha256:01".into(),
+        node: "n".into(),
+        fingerprint: "02".into(),
+        repo_digest: "app@sha256:03".into(),
+        tagged_at_ms: 1_797_000_000_000,
+    };
     let mut spec = container();
     let resolved = &mut Arc::make_mut(&mut spec)
         .container

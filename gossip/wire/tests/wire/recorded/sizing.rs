@@ -15,13 +15,20 @@ use starling_wire::{PerformanceTarget, Sizing, Time};
 use super::{claim_of, copy, node, spec, task};
 
 fn sizing(target: PerformanceTarget) -> Sizing {
-    let mut sizing = Sizing::default();
-    (sizing.target, sizing.count) = (Some(target), Some(Bounds::new(2, Some(8))));
-    (sizing.cpu, sizing.memory) = (Some(Bounds::new(100, Some(4_000))), Some(AUTO_MEMORY));
-    (sizing.sleep_after_ms, sizing.total, sizing.pipe) = (Some(900_000), Some(1_200), true);
-    (sizing.file, sizing.pinned) = (Some("in.tar".into()), Some(3));
-    (sizing.since, sizing.changed) = (Some(Time(5)), Some(Time(6)));
-    sizing
+    Sizing {
+        target: Some(target),
+        count: Some(Bounds::new(2, Some(8))),
+        cpu: Some(Bounds::new(100, Some(4_000))),
+        memory: Some(AUTO_MEMORY),
+        sleep_after_ms: Some(900_000),
+        total: Some(1_200),
+        pipe: true,
+        file: Some("in.tar".into()),
+        pinned: Some(3),
+        since: Some(Time(5)),
+        changed: Some(Time(6)),
+        ..Sizing::default()
+    }
 }
 
 /// One sample of each message.

@@ -20,7 +20,6 @@ const MAX_HOLDS: usize = 512;
 
 /// A read-only view of a hold.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct HoldView<'a> {
     /// The job.
     pub job: JobId,

@@ -373,8 +373,11 @@ mod tests {
     #[test]
     fn traffic_is_summed_over_nodes_and_a_silent_node_has_nothing_open() {
         let traffic = |arrived, open| {
-            let mut counts = RequestCounts::default();
-            (counts.arrived, counts.open) = (arrived, open);
+            let counts = RequestCounts {
+                arrived,
+                open,
+                ..RequestCounts::default()
+            };
             Traffic::new(task(1, 0), 1, counts, Latencies::default())
         };
         let mut inflow = Inflow::default();

@@ -187,8 +187,10 @@ impl Owner {
         let Some(taker) = search.taker else {
             return;
         };
-        let mut query = Versions::default();
-        query.taker = Some(taker);
+        let query = Versions {
+            taker: Some(taker),
+            ..Versions::default()
+        };
         for node in ctx.spare_metered(meeting_nodes(taker, ctx), audits) {
             ctx.send(node, JobMessage::Versions(query.clone()));
         }
@@ -222,8 +224,10 @@ impl Owner {
             let mut nodes = meeting_nodes(taker, ctx);
             nodes.extend(search.seekers.live(taker, ctx));
             search.seekers.insert(taker, from, ctx.now);
-            let mut reply = Versions::default();
-            reply.referral = Some((taker, nodes));
+            let reply = Versions {
+                referral: Some((taker, nodes)),
+                ..Versions::default()
+            };
             ctx.send(from, JobMessage::Versions(reply));
             self.ensure_audit(ctx);
         }

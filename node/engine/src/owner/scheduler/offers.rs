@@ -191,8 +191,11 @@ impl Placer<'_> {
         let mut lanes: Vec<Lane> = self.scheduler.queue.lanes().cloned().collect();
         if lanes.len() > 1 && load.free.cpu > 0 {
             lanes.sort_by_cached_key(|(priority, project)| {
-                let mut terms = Terms::default();
-                (terms.priority, terms.project) = (*priority, project.clone());
+                let terms = Terms {
+                    priority: *priority,
+                    project: project.clone(),
+                    ..Terms::default()
+                };
                 (Reverse(*priority), self.standing(&terms, ctx).share())
             });
         }

@@ -74,10 +74,11 @@ fn speed_at(class: ClassId, node: Option<NodeId>, ctx: &Ctx<'_>) -> f64 {
 impl Scaler {
     #[allow(clippy::cast_precision_loss)]
     fn new(goal: Goal, known: Calibration, now: Time) -> Self {
-        let mut tuning = Tuning::default();
-        tuning.margin = f64::from(known.margin) / 1e3;
-        tuning.knee = (known.knee > 0).then(|| f64::from(known.knee) / 1e6);
-        tuning.cost = (known.cost_us > 0).then_some(known.cost_us as f64 / 1e6);
+        let tuning = Tuning {
+            margin: f64::from(known.margin) / 1e3,
+            knee: (known.knee > 0).then(|| f64::from(known.knee) / 1e6),
+            cost: (known.cost_us > 0).then_some(known.cost_us as f64 / 1e6),
+        };
         Self {
             controller: ServiceController::new(goal, tuning),
             need: Requirement::default(),
@@ -144,22 +145,22 @@ fn activity(job: &Job, meters: &Meters, goal: Goal, ctx: &Ctx<'_>) -> Vec<(u32, 
         .active()
         .filter_map(|((index, epoch), meter, rates)| {
             let task = job.task(index).filter(|task| task.epoch == epoch);
-            let mut activity = Activity::default();
-            (activity.size, activity.speed, activity.used) = (
-                meter.obtainable(),
-                speed_at(class, Some(meter.node), ctx),
-                rates.used,
-            );
-            (activity.arrived, activity.slow) = (rates.arrived * seconds, rates.slow * seconds);
-            activity.done = seconds
-                * if matches!(goal, Goal::Rate(_)) {
-                    rates.progress
-                } else {
-                    rates.done
-                };
-            activity.errors = rates.errors * seconds;
-            activity.overdue = meter.report.counts.overdue.into();
-            activity.open = meter.report.counts.open.into();
+            let activity = Activity {
+                size: meter.obtainable(),
+                speed: speed_at(class, Some(meter.node), ctx),
+                used: rates.used,
+                arrived: rates.arrived * seconds,
+                slow: rates.slow * seconds,
+                done: seconds
+                    * if matches!(goal, Goal::Rate(_)) {
+                        rates.progress
+                    } else {
+                        rates.done
+                    },
+                errors: rates.errors * seconds,
+                overdue: meter.report.counts.overdue.into(),
+                open: meter.report.counts.open.into(),
+            };
             let serves = task.is_some_and(|task| task.ready_since.is_some())
                 || activity.arrived + activity.done > 0.0;
             serves.then(|| (task.map_or(!index, |_| index), activity))

@@ -29,7 +29,6 @@ const FAILURE_DELAY: Duration = Duration::from_secs(600);
 
 /// The distance of a service's replicas from an even spread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Imbalance {
     /// Number of replicas that have yet to move, including one that is moving.
     pub moves: u32,

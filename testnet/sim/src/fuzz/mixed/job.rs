@@ -163,17 +163,19 @@ pub(super) fn spec(step: &Step) -> JobSpec {
 }
 
 fn sizing(step: &Step) -> Sizing {
-    let mut sizing = Sizing::default();
-    sizing.cpu = Some(Bounds::new(200, Some(900)));
-    sizing.count = (step.verb != "deadline").then(|| Bounds::new(1, Some(3)));
-    sizing.total = (step.verb == "deadline").then_some(1_000_000);
-    sizing.pipe = step.verb == "worker";
-    sizing.sleep_after_ms = step.get("sleep").map(|seconds| u64::from(seconds) * 1_000);
-    sizing.target = Some(match &*step.verb {
-        "web" => PerformanceTarget::P95(1_000_000),
-        "worker" => PerformanceTarget::Rate(u64::from(step.number("rate")) * 1_000),
-        _ => PerformanceTarget::Finish(60_000),
-    });
+    let mut sizing = Sizing {
+        cpu: Some(Bounds::new(200, Some(900))),
+        count: (step.verb != "deadline").then(|| Bounds::new(1, Some(3))),
+        total: (step.verb == "deadline").then_some(1_000_000),
+        pipe: step.verb == "worker",
+        sleep_after_ms: step.get("sleep").map(|seconds| u64::from(seconds) * 1_000),
+        target: Some(match &*step.verb {
+            "web" => PerformanceTarget::P95(1_000_000),
+            "worker" => PerformanceTarget::Rate(u64::from(step.number("rate")) * 1_000),
+            _ => PerformanceTarget::Finish(60_000),
+        }),
+        ..Sizing::default()
+    };
     if step.has("routes") {
         sizing.source.get_or_insert_default().routes = vec!["/api".into()];
     }

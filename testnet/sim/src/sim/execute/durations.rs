@@ -10,7 +10,6 @@ use crate::truth::log_normal;
 
 /// The durations of a job's tasks. A task has the same duration in each attempt.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum Durations {
     /// All tasks take this time, in whole milliseconds.
     Fixed(Duration),

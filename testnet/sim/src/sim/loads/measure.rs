@@ -38,10 +38,14 @@ impl Readings {
         if runs.spec.priority() > Priority::BestEffort {
             self.idle += instance.reserved - used / MEASUREMENT_INTERVAL.as_secs_f64();
         }
-        let mut usage = TaskUsage::default();
-        (usage.cpu, usage.memory) = (Duration::from_secs_f64(instance.cpu), workload.memory);
-        usage.io_bytes = workload.io_rate * over.as_secs();
-        usage.read_bytes = (workload.input_rate * instance.work) as u64;
+        let mut usage = TaskUsage {
+            cpu: Duration::from_secs_f64(instance.cpu),
+            memory: workload.memory,
+            io_bytes: workload.io_rate * over.as_secs(),
+            read_bytes: (workload.input_rate * instance.work) as u64,
+            throttled: Duration::ZERO,
+            position: None,
+        };
         if let Kind::Compute(program) = &workload.kind {
             let (sizing, share) = (&runs.spec.sizing, |total| {
                 (total as f64 * instance.done) as u64
@@ -61,9 +65,12 @@ impl Readings {
                 });
             }
         }
-        let mut time = CpuTime::default();
-        (time.over, time.wanted) = (over, usage.cpu);
-        time.lost = Duration::from_secs_f64(instance.lost).min(over);
+        let time = CpuTime {
+            over,
+            wanted: usage.cpu,
+            lost: Duration::from_secs_f64(instance.lost).min(over),
+            disk_bytes: None,
+        };
         self.times.push((task, epoch, time));
         self.usage.push((task, epoch, usage));
     }

@@ -136,7 +136,7 @@ impl World {
                 self.answer_volume(at, CHECK_DELAY, VolumeEvent::Cleared { volume, result });
             }
             // Cancellation is ignored, which models a cancellation that arrives too late.
-            _ => {}
+            VolumeEffect::CancelCopy { .. } => {}
         }
     }
 

@@ -10,13 +10,16 @@ fn idle_worker() -> (World, JobId) {
     let (mut world, nodes) = cluster(3, 0);
     let mut workload = Workload::compute(Program::linear(1.0, f64::INFINITY));
     workload.queue = Some(0.0);
-    let mut sizing = Sizing::default();
-    (sizing.target, sizing.count) = (Some(PerformanceTarget::Backlog(10)), range(0, 4));
-    sizing.source = Some(Box::new(TargetSource {
-        service: "queue".into(),
-        command: vec!["length".into()],
-        ..TargetSource::default()
-    }));
+    let sizing = Sizing {
+        target: Some(PerformanceTarget::Backlog(10)),
+        count: range(0, 4),
+        source: Some(Box::new(TargetSource {
+            service: "queue".into(),
+            command: vec!["length".into()],
+            ..TargetSource::default()
+        })),
+        ..Sizing::default()
+    };
     let spec = job_for(&mut world, "web", workload, sizing);
     let job = world.submit(nodes[0], spec).unwrap();
     world.run_for(2 * MINUTE);

@@ -7,9 +7,12 @@ use super::*;
 
 /// A job of 1,200 core-seconds per task, on up to four cores.
 fn encode(world: &mut World, name: &str, deadline: Duration) -> JobSpec {
-    let mut sizing = Sizing::default();
-    sizing.target = Some(PerformanceTarget::Finish(deadline.as_secs() * 1_000));
-    (sizing.cpu, sizing.total) = (range(100, 4_000), Some(500_000));
+    let sizing = Sizing {
+        target: Some(PerformanceTarget::Finish(deadline.as_secs() * 1_000)),
+        cpu: range(100, 4_000),
+        total: Some(500_000),
+        ..Sizing::default()
+    };
     let mut program = Program::amdahl(0.05, 4.0, 1_200.0);
     program.phases = vec![0.8, 1.0, 1.3, 0.9];
     job_for(world, name, Workload::compute(program), sizing)

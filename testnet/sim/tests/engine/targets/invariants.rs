@@ -83,8 +83,11 @@ impl Case {
 
     /// Makes the ingress report a number of requests every second.
     fn report(&mut self, arrived: u64, seconds: u32) {
-        let mut counts = RequestCounts::default();
-        (counts.arrived, counts.done) = (arrived, arrived);
+        let counts = RequestCounts {
+            arrived,
+            done: arrived,
+            ..RequestCounts::default()
+        };
         let traffic = Traffic::new(
             self.task,
             self.runs(self.task).epoch,

@@ -294,8 +294,10 @@ fn a_refused_service_names_the_sleeper_and_does_not_delay_it() {
 fn an_idle_service_sleeps_early_for_one_that_wakes() {
     let (mut world, nodes) = cluster(1, 1);
     for name in ["web", "wiki"] {
-        let mut sizing = Sizing::default();
-        sizing.sleep_after_ms = Some(900_000);
+        let sizing = Sizing {
+            sleep_after_ms: Some(900_000),
+            ..Sizing::default()
+        };
         let mut spec = job_for(&mut world, name, Workload::requests(APP, 0.0), sizing);
         spec.need.cpu = 3_000;
         world.submit(nodes[0], spec).unwrap();

@@ -288,8 +288,11 @@ fn a_task_that_cannot_grow_moves_to_a_node_with_capacity() {
 #[test]
 fn reservations_follow_usage_without_a_restart() {
     let (mut world, nodes) = cluster(1, 0);
-    let mut sizing = Sizing::default();
-    (sizing.cpu, sizing.memory) = (Some(AUTO_CPU), Some(AUTO_MEMORY));
+    let sizing = Sizing {
+        cpu: Some(AUTO_CPU),
+        memory: Some(AUTO_MEMORY),
+        ..Sizing::default()
+    };
     let mut workload = Workload::compute(Program::linear(2.0, f64::INFINITY));
     (workload.memory, workload.can_burst) = (1_000 << 20, true);
     let spec = job_for(&mut world, "db", workload, sizing);

@@ -67,8 +67,11 @@ fn large_inputs_do_not_hide_the_faster_platform() {
 #[test]
 fn a_deadline_without_progress_is_met_with_twice_the_usual_work() {
     let (mut world, nodes) = cluster(1, 0);
-    let mut sizing = Sizing::default();
-    (sizing.target, sizing.cpu) = (Some(PerformanceTarget::Finish(300_000)), range(100, 4_000));
+    let sizing = Sizing {
+        target: Some(PerformanceTarget::Finish(300_000)),
+        cpu: range(100, 4_000),
+        ..Sizing::default()
+    };
     for (done, work) in [(1, 100.0), (2, 220.0)] {
         let spec = job_for(
             &mut world,
