@@ -65,15 +65,6 @@ impl Sharing {
         *self == Self::default()
     }
 
-    /// Whether any setting was specified.
-    pub fn is_specified(&self) -> bool {
-        *self
-            != Self {
-                preemptible: self.preemptible,
-                ..Self::default()
-            }
-    }
-
     /// Whether tasks must run near or apart from others. A service on each node runs apart from itself.
     pub fn has_affinity(&self) -> bool {
         self.each_node || !self.near.is_empty() || !self.apart.is_empty()

@@ -29,7 +29,7 @@ use prerequisites::Prerequisites;
 use rebalance::Rebalancing;
 use runs::RunLookups;
 pub(super) use schedule::{cluster_date, planned_before_loss};
-pub(super) use submit::{check_feasible, check_worker_grantors, normalize};
+pub(super) use submit::{check_feasible, check_grantors, normalize};
 use updates::Updates;
 
 /// Number of restarts after which the previous version is no longer kept beyond its retention.

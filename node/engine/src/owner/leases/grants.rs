@@ -84,11 +84,7 @@ fn service_of(job: &Job) -> u64 {
 pub(in crate::owner) fn choose_grantors(spec: &JobSpec, ctx: &Ctx<'_>) -> Vec<NodeId> {
     let (gossip, key) = (ctx.gossip, short_hash(&name_of(spec).0));
     let members = ctx.members.all(gossip).filter(|it| {
-        let is_described = gossip.member(&it.node).is_some_and(|it| it.fixed.is_some());
-        it.state != MemberState::Left
-            && !gossip.has_left(&it.node)
-            && ctx.members.may_know(&it.node, spec, gossip)
-            && (!is_described || can_own(spec, &it.node, ctx))
+        it.state != MemberState::Left && !gossip.has_left(&it.node) && can_own(spec, &it.node, ctx)
     });
     let mut nodes: Vec<_> = members
         .map(|it| {

@@ -17,7 +17,7 @@ use crate::effect::{CommandError, Reply};
 use crate::input::{Command, RequestId, Target};
 use crate::job::JobState;
 use crate::owner::Owner;
-use crate::owner::workloads::{check_feasible, check_worker_grantors, cluster_date, normalize};
+use crate::owner::workloads::{check_feasible, check_grantors, cluster_date, normalize};
 use crate::sizing::SizingCommand;
 use crate::table::Row;
 use crate::text;
@@ -184,7 +184,7 @@ impl Owner {
             && current.phase == Phase::Active
             && !has_lost_grantors(current, ctx)
         {
-            check_worker_grantors(current.owners.clone(), &spec, ctx)?;
+            check_grantors(current.owners.clone(), &spec, ctx)?;
         }
         Ok(spec)
     }
@@ -290,7 +290,7 @@ impl Owner {
         let grantors = binding.map(|it| it.owners.clone()).unwrap_or_default();
         let checked = check_storage(ctx)
             .and_then(|()| check_feasible(&goal.spec, false, None, ctx))
-            .and_then(|()| Ok(check_worker_grantors(grantors, &goal.spec, ctx).map(drop)?))
+            .and_then(|()| Ok(check_grantors(grantors, &goal.spec, ctx).map(drop)?))
             .and_then(|()| self.make_space(&goal.spec, ctx));
         if let Err(error) = checked {
             return Some(Err(error));

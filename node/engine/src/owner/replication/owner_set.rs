@@ -6,7 +6,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use starling_gossip::{Member, MemberState, is_metered, is_public};
-use starling_placement::Capability;
 use starling_wire::ids::rendezvous;
 use starling_wire::job::Partition;
 use starling_wire::replicas::MAX_OWNERS;
@@ -376,40 +375,9 @@ pub(in crate::owner) fn may_act(job: &Job, node: &NodeId, ctx: &Ctx<'_>) -> bool
         || (job.spec.partition == Partition::Keep && can_own(&job.spec, node, ctx))
 }
 
-/// Whether a job has settings for sharing, or its project has a quota.
-fn needs_v8(spec: &JobSpec, ctx: &Ctx<'_>) -> bool {
-    spec.sharing.is_specified() || ctx.projects.quota(&spec.project).is_some()
-}
-
-/// Whether a job has sizing settings, batch settings or items.
-fn needs_v9(spec: &JobSpec) -> bool {
-    !spec.sizing.is_default() || !spec.batch.is_default() || spec.items.is_some()
-}
-
-/// Whether a node may have a job's record, and its version understands what the job asks of its owners.
+/// Whether a node may have a job's record.
 pub(in crate::owner) fn can_own(spec: &JobSpec, node: &NodeId, ctx: &Ctx<'_>) -> bool {
-    let fixed = ctx.gossip.member(node).and_then(|member| member.fixed);
-    // An older owner would miss the volumes of steps, bind tasks to those with `scope=task`, and misread a target.
-    let has_capabilities = [
-        Capability::TASK_GROUPS,
-        Capability::MOUNT_OPTIONS,
-        Capability::TARGET_SOURCES,
-    ]
-    .iter()
-    .flat_map(|it| spec.constraints.iter().find(|own| own.key == it.label))
-    .all(|needed| fixed.is_some_and(|fixed| needed.met_by(&fixed.labels)));
-    let needs_record = spec.schedule.is_some()
-        || spec.replaces.is_some()
-        || needs_v8(spec, ctx)
-        || needs_v9(spec)
-        || spec.addresses().next().is_some()
-        || spec.update_options().is_some()
-        || !spec.after.is_empty()
-        || spec.version().is_some()
-        || ctx.gossip.roster().project_user(&spec.project).is_some();
-    (!needs_record || fixed.is_some())
-        && has_capabilities
-        && ctx.members.may_know(node, spec, ctx.gossip)
+    ctx.members.may_know(node, spec, ctx.gossip)
 }
 
 /// The eligible owners, best first. The owners of other sites must reach the successor, so one public node comes first.

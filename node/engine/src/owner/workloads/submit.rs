@@ -124,7 +124,7 @@ impl Owner {
                     false => led_by_me(owners, &spec, ctx),
                 }
             }
-            (None, Some(grantors)) => check_worker_grantors(grantors, &spec, ctx)?,
+            (None, Some(grantors)) => check_grantors(grantors, &spec, ctx)?,
             (None, None) => self.first_owners(&spec, ctx),
         };
         owners.sort_by_key(|node| *node != ctx.me);
@@ -417,33 +417,8 @@ fn led_by_me(others: Vec<NodeId>, spec: &JobSpec, ctx: &Ctx<'_>) -> Vec<NodeId> 
         .collect()
 }
 
-/// The grantors stay the same across versions, so each must be able to own the new one.
-fn check_grantors(
-    grantors: Vec<NodeId>,
-    spec: &JobSpec,
-    ctx: &Ctx<'_>,
-) -> Result<Vec<NodeId>, SpecError> {
-    let grantors = check_worker_grantors(grantors, spec, ctx)?;
-    let outdated = grantors
-        .iter()
-        .filter(|it| !can_own(spec, it, ctx))
-        .find_map(|it| ctx.gossip.member(it)?.fixed);
-    let Some(node) = outdated else {
-        return Ok(grantors);
-    };
-    let problem = format!(
-        "node {} grants the job's leases, and is too old for the new version",
-        node.name
-    );
-    Err(SpecError::new(
-        "partition",
-        problem,
-        "upgrade that node, or stop the job and submit it again",
-    ))
-}
-
-/// A grantor gets the new version's variables and files, so a worker must be able to run it.
-pub(in crate::owner) fn check_worker_grantors(
+/// The grantors stay the same across versions, and get the new one's variables and files. So a worker must be able to run it.
+pub(in crate::owner) fn check_grantors(
     grantors: Vec<NodeId>,
     spec: &JobSpec,
     ctx: &Ctx<'_>,
