@@ -23,7 +23,6 @@ use crate::members::Members;
 use crate::projects::Projects;
 use crate::proofs::Proofs;
 use crate::proofs::transport::frames;
-use crate::trust::Mode;
 use crate::volumes::Volumes;
 
 /// The shared state that a handler may access.
@@ -98,7 +97,7 @@ impl<V> Ctx<'_, V> {
             urgent: true,
             bytes,
         };
-        if proofs.is_empty() || !self.accepts_proofs(&to) {
+        if proofs.is_empty() {
             let bytes = encode_frame(&Message::Jobs(message));
             self.fx.now.push(send(bytes));
         } else {
@@ -124,12 +123,6 @@ impl<V> Ctx<'_, V> {
     /// Whether a node is an admin. With a shared secret every node is.
     pub(crate) fn is_admin(&self, node: &NodeId) -> bool {
         self.gossip.roster().is_admin(node)
-    }
-
-    /// Whether a node is known to understand proofs.
-    pub(crate) fn accepts_proofs(&self, node: &NodeId) -> bool {
-        let is_locked = self.gossip.roster().mode() == Mode::Locked;
-        is_locked || !self.is_admin(node) || self.has_record(node)
     }
 
     /// Sends a message once the earlier saves are durable.

@@ -74,9 +74,9 @@ pub(crate) fn from_wire(demand: TaskDemand) -> Demand<'static> {
         .with_terms(demand.terms)
 }
 
-/// Whether a message about this demand carries its terms. Default terms need none, and older nodes know none.
-pub(crate) fn sends_terms(demand: &Demand<'_>, to: &NodeId, ctx: &Ctx<'_>) -> bool {
-    demand.terms != Terms::default() && ctx.has_record(to)
+/// Whether a message about this demand carries its terms. Default terms need none.
+pub(crate) fn sends_terms(demand: &Demand<'_>) -> bool {
+    demand.terms != Terms::default()
 }
 
 /// A demand from the fields that all frames and rows have in common.
@@ -92,7 +92,7 @@ pub(crate) fn demand_from(
 
 /// Asks a host how many such tasks it would accept.
 pub(crate) fn send_probe(host: NodeId, request: u64, demand: &Demand<'_>, ctx: &mut Ctx<'_>) {
-    let message = match sends_terms(demand, &host, ctx) {
+    let message = match sends_terms(demand) {
         true => SharingMessage::Probe(request, to_wire(demand)).into(),
         false => JobMessage::Probe {
             request,

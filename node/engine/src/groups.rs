@@ -131,8 +131,6 @@ impl Scouts {
 
 /// Interval at which a member repeats its occupancy if there are several groups.
 pub(crate) const REPEAT_INTERVAL: Duration = Duration::from_secs(120);
-/// The same interval for scouts before version 10, which remove a member after 75 s.
-pub(crate) const OLD_REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A member that has missed two repetitions is removed from the group.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(REPEAT_INTERVAL.as_secs() * 5 / 2);

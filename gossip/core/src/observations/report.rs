@@ -68,12 +68,6 @@ impl Gossip {
         totals.into_iter().chain(self.measured_pairs.next()).min()
     }
 
-    /// Whether a node aggregates pair cells. An older one would let them displace other totals.
-    fn aggregates_pairs(&self, node: &NodeId) -> bool {
-        let fixed = self.member(node).and_then(|member| member.fixed);
-        *node == self.me || fixed.is_some()
-    }
-
     /// Sends the due measurements to their aggregators. Returns false if the budget is exhausted.
     pub(super) fn report(&mut self, now: Time, out: &mut Vec<Output>) -> bool {
         while self.next_report().is_some_and(|at| at <= now) {
@@ -84,13 +78,10 @@ impl Gossip {
             let mut reports = std::collections::BTreeMap::<NodeId, Vec<Tally>>::new();
             let date = self.date();
             let totals = (!self.links.full).then(|| self.measured.report(&self.table, now, date));
-            let totals = totals.into_iter().flatten().map(|tally| (tally, false));
             let pairs = self.measured_pairs.report(&self.table, now, date);
-            for (tally, is_pair) in totals.chain(pairs.into_iter().map(|tally| (tally, true))) {
+            for tally in totals.into_iter().flatten().chain(pairs) {
                 for (_, aggregator) in self.aggregators(&tally.class) {
-                    if !is_pair || self.aggregates_pairs(&aggregator) {
-                        reports.entry(aggregator).or_default().push(tally.clone());
-                    }
+                    reports.entry(aggregator).or_default().push(tally.clone());
                 }
             }
             for (aggregator, tallies) in reports {

@@ -118,7 +118,7 @@ impl<'a> Screen<'a> {
             JobMessage::GiveVolumes(all) => return all.iter().all(|it| self.is_home(&it.volume)),
             JobMessage::TakeVolume { volume, .. } => {
                 let hash = hash_of(volume);
-                return self.is_home(volume) || self.owns_any(|it| it.volumes.contains(&hash));
+                return self.owns_any(|facts| facts.volumes.contains(&hash));
             }
             // A worker may only announce its own return.
             JobMessage::Removals(RemovalMessage::Entries(entries)) => {

@@ -357,9 +357,6 @@ fn first_stage(spec: &JobSpec) -> Stage {
 
 /// Sends an owner the home of a volume that is on another node, or the reason why a local one is unavailable.
 fn explain_volume_refusal(owner: NodeId, spec: &JobSpec, ctx: &mut Ctx<'_>) {
-    if !ctx.has_record(&owner) {
-        return;
-    }
     if let Some(home) = ctx.volumes.elsewhere(spec, ctx.me) {
         if ctx.volumes.confirmed(&home.volume) == Some(home) {
             ctx.send(owner, JobMessage::Volumes(vec![home.clone()]));

@@ -57,7 +57,7 @@ impl Host {
         let admission = self.admission(owner, demand, ctx);
         let load = self.load_for(owner, demand.terms.priority, ctx);
         let reason = match &admission {
-            Admission::Reject(rejection) if sends_terms(demand, &owner, ctx) => {
+            Admission::Reject(rejection) if sends_terms(demand) => {
                 self.explain(*rejection, demand, ctx)
             }
             _ => None,

@@ -8,7 +8,7 @@ use starling_wire::sharing::SharingMessage;
 use starling_wire::{NodeId, Time};
 
 use crate::context::Ctx;
-use crate::groups::{OLD_REPEAT_INTERVAL, REPEAT_INTERVAL, Scouts, is_one_group};
+use crate::groups::{REPEAT_INTERVAL, Scouts, is_one_group};
 use crate::host::Host;
 
 /// Changes within this interval are sent in one message.
@@ -95,10 +95,8 @@ impl ScoutSet {
         (!is_one_group(ctx.gossip) && !self.scouts.is_empty()).then(|| {
             if has_fallen {
                 ctx.now
-            } else if self.scouts().all(|node| ctx.has_record(&node)) {
-                self.last_broadcast + REPEAT_INTERVAL
             } else {
-                self.last_broadcast + OLD_REPEAT_INTERVAL
+                self.last_broadcast + REPEAT_INTERVAL
             }
         })
     }
@@ -119,7 +117,7 @@ impl ScoutSet {
             .extract_if(.., |scout| !chosen.contains(&scout.node))
         {
             // Also with a single group: the cluster may outgrow it, and the scout would then offer stale data.
-            if ctx.is_alive(&node) && ctx.has_record(&node) {
+            if ctx.is_alive(&node) {
                 ctx.send(node, JobMessage::LeaveGroup);
             }
         }
@@ -176,7 +174,7 @@ impl Host {
         for scout in scouts.filter(|scout| is_due(scout)) {
             scout.last_sent = now;
             scout.dialled = (!ctx.gossip.is_linked(&scout.node)).then_some(ctx.now);
-            let message = match !tasks.is_empty() && ctx.has_record(&scout.node) {
+            let message = match !tasks.is_empty() {
                 true => SharingMessage::Occupied(load, tasks.clone()).into(),
                 false => JobMessage::Occupied(load),
             };

@@ -233,11 +233,7 @@ impl Host {
             self.stop(*task, Outcome::Evicted, ctx);
         }
         for (owner, tasks) in by_owner {
-            for chunk in tasks
-                .chunks(MAX_TASKS)
-                .filter(|_| ctx.has_record(&owner))
-                .collect::<Vec<_>>()
-            {
+            for chunk in tasks.chunks(MAX_TASKS) {
                 ctx.send(
                     owner,
                     SharingMessage::Preempted(chunk.to_vec(), reason.to_owned()).into(),
@@ -272,22 +268,17 @@ impl Host {
             .filter_map(|(task, held)| group_of(task, held))
             .collect();
         let ahead = holds.ahead_of_preemption(Priority::Batch);
-        let choices = groups
-            .into_iter()
-            .filter(|(owner, _)| ctx.has_record(owner))
-            .filter_map(|group| {
-                let is_victim =
-                    |task: &TaskId, held: &Allocation| group_of(task, held) == Some(group);
-                let (victims, cost) =
-                    self.choose_victims((&hold.demand, 1), ahead, is_victim, ctx)?;
-                // A project without a bid is asked first, and its answer is remembered.
-                let bid = self.scheduler.bids.get(Priority::Batch, group.1);
-                (1..=MAX_TASKS).contains(&victims.len()).then_some((
-                    (bid.is_some(), Reverse(bid), cost),
-                    group,
-                    victims,
-                ))
-            });
+        let choices = groups.into_iter().filter_map(|group| {
+            let is_victim = |task: &TaskId, held: &Allocation| group_of(task, held) == Some(group);
+            let (victims, cost) = self.choose_victims((&hold.demand, 1), ahead, is_victim, ctx)?;
+            // A project without a bid is asked first, and its answer is remembered.
+            let bid = self.scheduler.bids.get(Priority::Batch, group.1);
+            (1..=MAX_TASKS).contains(&victims.len()).then_some((
+                (bid.is_some(), Reverse(bid), cost),
+                group,
+                victims,
+            ))
+        });
         let Some((_, (owner, project), victims)) = choices.min() else {
             return false;
         };

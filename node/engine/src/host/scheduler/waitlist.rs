@@ -39,14 +39,7 @@ impl Host {
         ctx: &mut Ctx<'_>,
     ) {
         let terms = demand.terms.clone();
-        // An older version sends no bids, and ties with the lowest.
-        let tie = || {
-            self.scheduler
-                .bids
-                .lowest_rival(&terms, ctx.now)
-                .filter(|_| !ctx.has_record(&owner))
-        };
-        if let Some(share) = share.or_else(tie) {
+        if let Some(share) = share {
             self.scheduler
                 .bids
                 .insert(terms.priority, &terms.project, share, ctx.now);
@@ -80,7 +73,7 @@ impl Host {
             .chain([owner])
             .collect::<BTreeSet<_>>()
         {
-            if self.scheduler.bids.take_notice(owner, ctx.now) && ctx.has_record(&owner) {
+            if self.scheduler.bids.take_notice(owner, ctx.now) {
                 ctx.send(owner, SharingMessage::Contested.into());
             }
         }
@@ -162,7 +155,6 @@ impl Host {
     fn can_hold(&self, waiter: &Entry, ctx: &Ctx<'_>) -> bool {
         waiter.demand.terms.priority > Priority::BestEffort
             && !self.scheduler.holds.is_full()
-            && ctx.has_record(&waiter.owner)
             && self.possible(&waiter.demand, ctx) > 0
     }
 
@@ -237,15 +229,6 @@ impl Host {
         else {
             return;
         };
-        if !ctx.has_record(&waiter.owner) {
-            self.send_offer(&waiter, 1, None, ctx);
-            let offer = Offer::new(
-                waiter.demand,
-                MAX_OFFERED_TASKS,
-                ctx.reply_deadline(PROBE_TIMEOUT),
-            );
-            return self.scheduler.offers.insert(waiter.owner, offer);
-        }
         self.send_offer(&waiter, tasks, Some(limit), ctx);
         let offer = Offer::new(waiter.demand.clone(), tasks, ctx.now + RESEND_DELAY);
         self.scheduler.offers.insert(
@@ -269,10 +252,7 @@ impl Host {
     ) {
         let priority = waiter.demand.terms.priority.max(Priority::Batch);
         let load = self.load_with(&self.capacity_for(None, priority, ctx), ctx);
-        let message = match tasks == 0
-            || contest.is_some()
-            || sends_terms(&waiter.demand, &waiter.owner, ctx)
-        {
+        let message = match tasks == 0 || contest.is_some() || sends_terms(&waiter.demand) {
             true => {
                 let (demand, limit, is_contested) = (
                     to_wire(&waiter.demand),

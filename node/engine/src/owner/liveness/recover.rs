@@ -167,10 +167,10 @@ impl Owner {
             .schedule_audit(ctx.now + ctx.config.audit, &mut self.timers);
     }
 
-    /// The digest of the placements on a node. `None` if the node needs a full audit: its record is unknown, it is a
+    /// The digest of the placements on a node. `None` if the node needs a full audit: it is a
     /// worker whose proofs audits renew, or a placement is not known to be running.
     fn digest(&self, node: NodeId, ctx: &Ctx<'_>) -> Option<u64> {
-        if !ctx.has_record(&node) || !ctx.is_admin(&node) {
+        if !ctx.is_admin(&node) {
             return None;
         }
         let mut placements = self.scheduler.placements().at(&node);

@@ -16,7 +16,7 @@ use crate::declared::{definition_row, last_command, name_of, rank};
 use crate::job::{Job, JobState};
 use crate::owner::Owner;
 
-/// Time after a start in which an owner that is not in the view may turn out to be of an older version.
+/// Time after a start for which an undeclared job waits for its other owners, which may know of a later command.
 const DISCOVERY_TIME: Duration = Duration::from_secs(60);
 /// Maximum length of the reason for a failure, in bytes.
 const MAX_REASON: usize = 1_024;

@@ -73,7 +73,7 @@ impl Owner {
 
     /// Queues new proofs of these jobs for a worker that owns them, if this node is an admin.
     pub(crate) fn sign_again(&mut self, owner: NodeId, jobs: &[JobId], ctx: &mut Ctx<'_>) {
-        if !ctx.is_admin(&ctx.me) || ctx.is_admin(&owner) || !ctx.accepts_proofs(&owner) {
+        if !ctx.is_admin(&ctx.me) || ctx.is_admin(&owner) {
             return;
         }
         let jobs = jobs.iter().filter_map(|id| self.jobs.get(id));

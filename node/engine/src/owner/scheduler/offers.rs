@@ -51,7 +51,7 @@ impl Placer<'_> {
     /// Binds waiting tasks to a node that offers capacity, or declines the offer.
     pub(in crate::owner) fn on_offer(&mut self, node: NodeId, load: &NodeLoad, ctx: &mut Ctx<'_>) {
         self.scheduler.wake_host_bound(self.jobs);
-        self.scheduler.waitlists.on_offer(&node, None, ctx);
+        self.scheduler.waitlists.on_offer(&node, None);
         if self.pull(node, load, ctx) == 0 {
             ctx.send(node, JobMessage::Pass);
         }
@@ -66,7 +66,7 @@ impl Placer<'_> {
     ) {
         let (demand, terms) = (&offer.demand, &offer.demand.terms);
         let lane = (terms.priority, terms.project.clone());
-        self.scheduler.waitlists.on_offer(&node, Some(demand), ctx);
+        self.scheduler.waitlists.on_offer(&node, Some(demand));
         if offer.is_contested {
             self.scheduler.on_contest(ctx.now);
         }

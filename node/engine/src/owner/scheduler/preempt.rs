@@ -239,7 +239,6 @@ impl Placer<'_> {
         let mut asked = Vec::new();
         if self.uses_scouts(job, ctx) && !job.asks_hosts && attempts % HOSTS_EVERY != 0 {
             asked = draw_scouts(&need_of(&job.spec), GROUPS, &[], ctx);
-            asked.retain(|scout| ctx.has_record(scout));
         }
         let group = (!asked.is_empty()).then(|| (job.spec.constraints.clone(), tasks));
         if asked.is_empty() {

@@ -241,8 +241,7 @@ impl Placer<'_> {
             standing.add(&task);
             let mode = match is_starving {
                 true => HoldMode::Reclaim(standing.share()),
-                false if ctx.has_record(&host) => HoldMode::ReclaimReplicas(standing.share()),
-                false => continue,
+                false => HoldMode::ReclaimReplicas(standing.share()),
             };
             self.request_hold(id, host, (1, mode), ctx.now, ctx);
         }

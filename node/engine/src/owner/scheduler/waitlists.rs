@@ -44,15 +44,10 @@ impl Waitlists {
     }
 
     /// The host has made its offer for this demand, or else for one that was sent without its terms.
-    pub(super) fn on_offer(
-        &mut self,
-        host: &NodeId,
-        demand: Option<&Demand<'static>>,
-        ctx: &Ctx<'_>,
-    ) {
+    pub(super) fn on_offer(&mut self, host: &NodeId, demand: Option<&Demand<'static>>) {
         if let Some(entries) = self.0.get_mut(host) {
             entries.retain(|(asked, _)| {
-                demand.map_or_else(|| sends_terms(asked, host, ctx), |demand| asked != demand)
+                demand.map_or_else(|| sends_terms(asked), |demand| asked != demand)
             });
             if entries.is_empty() {
                 self.0.remove(host);
@@ -83,9 +78,7 @@ impl Placer<'_> {
                 continue;
             }
             self.counters.waits += 1;
-            let message = match sends_terms(demand, &node, ctx)
-                || (share.is_some() && ctx.has_record(&node))
-            {
+            let message = match sends_terms(demand) || share.is_some() {
                 true => SharingMessage::Bid {
                     demand: to_wire(demand),
                     tasks,

@@ -5,10 +5,10 @@ mod moves;
 
 use std::time::Duration;
 
+use starling_placement::ClassId;
 use starling_placement::sizing::{
     Activity, Goal, Limits, Replica, Requirement, ServiceController, Tuning, millis,
 };
-use starling_placement::ClassId;
 use starling_wire::sizing::Calibration;
 use starling_wire::{JobId, NodeId, PerformanceTarget, Time};
 

@@ -61,7 +61,7 @@ impl Supervision {
         if is_due {
             self.next_reserve = ctx.now + RESERVE_INTERVAL;
         }
-        let host = only_host(job, ctx).filter(|host| ctx.is_alive(host) && ctx.has_record(host))?;
+        let host = only_host(job, ctx).filter(|host| ctx.is_alive(host))?;
         let need = least_need_of(&job.spec);
         if is_due {
             ctx.send(

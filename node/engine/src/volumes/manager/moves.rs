@@ -170,13 +170,7 @@ impl Manager<'_> {
                 .reserve(copy.volume.clone(), self.now, RESERVATION_TIMEOUT);
         }
         let (_, _, mut ctx) = self.split();
-        if ctx.has_record(&to) {
-            return ctx.send(to, JobMessage::GiveVolumes(copies));
-        }
-        ctx.send(to, JobMessage::VolumeCopies(copies.clone()));
-        for VolumeCopy { volume, term, .. } in copies {
-            ctx.send(to, JobMessage::TakeVolume { volume, term });
-        }
+        ctx.send(to, JobMessage::GiveVolumes(copies));
     }
 
     /// A user moves a volume of this node, with the rest of its group, to a node that has a copy.

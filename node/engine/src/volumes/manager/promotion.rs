@@ -59,16 +59,9 @@ impl Manager<'_> {
         older(volume).map(generation).unwrap_or_default()
     }
 
-    /// An owner reports the home of this term as lost, or a home of an earlier version hands the volume over.
+    /// An owner reports the home of this term as lost.
     pub(crate) fn take_volume(&mut self, from: NodeId, (volume, term): (&str, u32)) {
-        let Some(home) = self.current_home(from, volume, term) else {
-            return;
-        };
-        if home.node == Some(from) {
-            let copy = self.volumes.copies.at(volume, self.gossip.me());
-            let copies = copy.filter(|copy| copy.is_of(&home)).cloned();
-            self.promote(copies.into_iter().collect(), Cause::Given);
-        } else {
+        if let Some(home) = self.current_home(from, volume, term) {
             self.fail_over(&home);
         }
     }

@@ -51,15 +51,12 @@ impl Trial {
 }
 
 /// The hosts of a job's ready tasks, those of the latest first.
-fn hosts(job: &Job, ctx: &Ctx<'_>) -> BTreeSet<NodeId> {
+fn hosts(job: &Job) -> BTreeSet<NodeId> {
     let ready = job
         .placed()
         .filter_map(|(_, it)| it.ready_since.zip(it.node));
     let ready = BTreeSet::from_iter(ready).into_iter().rev().map(|it| it.1);
-    ready
-        .filter(|node| ctx.has_record(node))
-        .take(MAX_HOSTS)
-        .collect()
+    ready.take(MAX_HOSTS).collect()
 }
 
 impl Owner {
@@ -84,7 +81,7 @@ impl Owner {
         }
         trial.next_request = ctx.now + MEASURE_INTERVAL;
         for job in [job, self.jobs.get(&before)?] {
-            for host in hosts(job, ctx) {
+            for host in hosts(job) {
                 ctx.send(host, SizingMessage::Measure(job.id).into());
             }
         }
