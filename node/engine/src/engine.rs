@@ -27,7 +27,7 @@ use starling_wire::jobs::JobMessage;
 use starling_wire::{Epoch, JobFile, JobId, MIN_PROTOCOL, NodeId, PROTOCOL, Signer, TaskId, Time};
 
 use self::tables::Comparisons;
-use crate::addresses::Addresses;
+use crate::addresses::{AddressInput, Addresses};
 use crate::batch::OpenOffer;
 use crate::config::Config;
 use crate::context::{Ctx, context};
@@ -47,7 +47,6 @@ use crate::projects::Projects;
 use crate::proofs::Proofs;
 use crate::saved::{self, Saved, SavedError};
 use crate::volumes::Volumes;
-pub use declared::Step;
 use removals::Removals;
 use trust::Trust;
 pub use volumes::VolumeStatus;
@@ -268,6 +267,15 @@ impl Engine {
             Input::Volume(event) => self.volume_manager(now, fx).volume_event(event),
             Input::Storage { failing } => self.storage(now, failing, fx),
             Input::Sizing(input) => self.sizing_input(input, now, fx),
+            Input::Fetched { job, result } => {
+                let (_, host, mut ctx) = self.split(now, fx);
+                host.end_fetch(job, result, &mut ctx);
+            }
+            Input::Address(input) => {
+                // Probes are frequent, and change no job.
+                self.touched |= matches!(input, AddressInput::Start(..));
+                return self.addresses.handle(input, &self.gossip, now);
+            }
         }
         self.drain_loopback(now, fx);
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use starling_placement::{Amounts, Pressure};
 use starling_wire::jobs::Progress;
+use starling_wire::route::IpRange;
 use starling_wire::{
     Epoch, Health, JobId, JobSpec, NodeId, NodeStatic, Outcome, TaskId, Time, VolumePart,
 };
@@ -76,6 +77,15 @@ pub enum Input {
     },
     /// The usage of tasks or the traffic to them was measured.
     Sizing(crate::sizing::SizingInput),
+    /// One of [`Engine::fetches`](crate::Engine::fetches) has ended.
+    Fetched {
+        /// The job whose images, files and secrets were fetched.
+        job: JobId,
+        /// The error, if that has failed.
+        result: Result<(), String>,
+    },
+    /// News about floating addresses.
+    Address(crate::addresses::AddressInput),
 }
 
 /// One reading of the host's sensors.
@@ -352,6 +362,28 @@ pub enum Command {
     Batch(crate::batch::BatchCommand),
     /// Change the membership log.
     Trust(crate::trust::TrustCommand),
+    /// Change the declarations of a project. This node must be an admin.
+    Declare(crate::declared::Change),
+    /// Check whether a command would be accepted.
+    Check(Box<crate::declared::Check>),
+    /// Delete the record of a finished job.
+    Remove(JobId),
+    /// Set the address ranges of a project on all nodes.
+    SetAddresses {
+        /// The project.
+        project: String,
+        /// The floating addresses that its jobs may use.
+        ranges: Vec<IpRange>,
+    },
+    /// Store a job of a backup as succeeded, without running it. It is answered like a submit.
+    RecordSuccess(Box<JobSpec>),
+    /// Promote the current stage of an update. This node must act for the new version.
+    Promote {
+        /// The new version.
+        job: JobId,
+        /// Skip all remaining stages.
+        all: bool,
+    },
 }
 
 /// The target of a stop command.

@@ -56,8 +56,6 @@ pub use effect::{
     CommandError, Effect, Effects, Event, EventKind, Inside, NearMiss, Reply, Save, Unpack,
     VolumeEffect,
 };
-#[doc(hidden)]
-pub use engine::Step;
 pub use engine::{Engine, VolumeStatus};
 pub use host::{AllocationView, CpuUse, HoldView, HostedJob};
 pub use input::{

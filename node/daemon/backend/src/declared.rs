@@ -10,7 +10,7 @@ use starling_content::Hold;
 use starling_engine::declared::{
     Apply, Change, Check, Edit, Progress, Provenance, Subject, name_of,
 };
-use starling_engine::{Engine, Step};
+use starling_engine::{Command, Engine};
 use starling_http::backend::projects::{
     HostReservation, ProjectChange, ProjectHost, Projects, Proposal, about_job,
 };
@@ -136,11 +136,7 @@ impl Projects for Cluster {
 
 impl Cluster {
     pub(crate) async fn write(&self, change: Change) -> Result<(), ApiError> {
-        let written = self
-            .local
-            .handle
-            .step(|request| Step::Declare(request, change))
-            .await;
+        let written = self.local.handle.execute(Command::Declare(change)).await;
         written.map(drop).map_err(|error| match error.code.as_str() {
             codes::STORAGE => error.with_remedy("the change may still take effect; free disk space on this node, and repeat the command"),
             _ => error,
@@ -157,10 +153,7 @@ impl Cluster {
             subject,
             quota: quota.cloned(),
         });
-        let reply = self
-            .local
-            .handle
-            .step(|request| Step::Check(request, check));
+        let reply = self.local.handle.execute(Command::Check(check));
         reply.await.map(drop)
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use starling_api::{ApiError, JobSummary, codes};
-use starling_engine::Step;
+use starling_engine::Command;
 use starling_http::JobRef;
 use starling_peer::call;
 use starling_wire::{JobId, NodeId};
@@ -21,11 +21,7 @@ static PENDING: Semaphore = Semaphore::const_new(1_024);
 impl NodeService {
     /// Deletes the record and the logs, if this node has any.
     pub(crate) async fn remove_job(&self, job: JobId) -> Result<(), ApiError> {
-        match self
-            .handle
-            .step(move |request| Step::Remove(request, job))
-            .await
-        {
+        match self.handle.execute(Command::Remove(job)).await {
             Err(error) if error.code != codes::NOT_FOUND => return Err(error),
             _ => self.logs.forget([job].into()).await,
         }

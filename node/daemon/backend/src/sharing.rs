@@ -4,7 +4,7 @@ use serde::de::DeserializeOwned;
 use starling_api::{
     AllocationsView, Answer, ApiError, ImbalanceView, ProjectList, ProjectView, SetProject,
 };
-use starling_engine::{Command, Engine, Job, JobState, Step};
+use starling_engine::{Command, Engine, Job, JobState};
 use starling_http::JobRef;
 use starling_peer::call::{self, Call};
 use starling_placement::Amounts;
@@ -161,7 +161,10 @@ impl Cluster {
             let name = change.name.clone();
             self.local
                 .handle
-                .step(|request| Step::SetAddresses(request, name, ranges))
+                .execute(Command::SetAddresses {
+                    project: name,
+                    ranges,
+                })
                 .await?;
         }
         let mut list = self.list_projects().await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use starling_api::{ApiError, Change, Changed, JobState, JobSummary, Submitted, codes};
 use starling_engine::declared::Edit;
-use starling_engine::{Command, Engine, Reply, Step};
+use starling_engine::{Command, Engine, Reply};
 use starling_http::JobRef;
 use starling_peer::call;
 use starling_request::spec_from_request;
@@ -106,9 +106,7 @@ impl NodeService {
 
     /// Promotes the current stage of an update, or all its stages.
     pub(crate) async fn promote(&self, job: JobId, all: bool) -> Result<Changed, ApiError> {
-        self.handle
-            .step(move |request| Step::Promote { request, job, all })
-            .await?;
+        self.handle.execute(Command::Promote { job, all }).await?;
         Ok(Changed {
             job: job.to_string(),
             is_new: false,

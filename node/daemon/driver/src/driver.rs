@@ -13,8 +13,8 @@ use futures::future::BoxFuture;
 use starling_api::NodeView;
 use starling_engine::addresses::{AddressAction, AddressInput};
 use starling_engine::{
-    CommandError, Effect, Effects, Engine, Event, Input, Reply, RequestId, Settled, Step,
-    TaskEvent, VolumeEvent,
+    CommandError, Effect, Effects, Engine, Event, Input, Reply, RequestId, Settled, TaskEvent,
+    VolumeEvent,
 };
 use starling_exec::{
     ExecEvent, ExecEvents, Executor as _, Executors, HostIdentity, Launch, Project, ProjectLimits,
@@ -213,7 +213,7 @@ impl Driver {
             Some(event) = self.parts.stage_events.recv() => self.exec_event(event, fx),
             Some(event) = self.parts.scraped.recv() => self.exec_event(event, fx),
             Some(event) = self.parts.volume_events.1.recv() => self.feed(Input::Volume(event), fx),
-            Some(step) = self.fetches.next() => self.parts.engine.step(self.parts.clock.now(), step, fx),
+            Some(input) = self.fetches.next() => self.feed(input, fx),
             Some(sample) = self.parts.sensors.next() => {
                 let is_whole = matches!(sample.last(), Some(Input::Sample(_)));
                 sample.into_iter().for_each(|input| self.feed(input, fx));
@@ -288,13 +288,6 @@ impl Driver {
                 }
             }
             Request::End => self.exiting = true,
-            Request::Step(step, answer) => {
-                self.last_request += 1;
-                self.waiting.insert(self.last_request, answer);
-                self.parts
-                    .engine
-                    .step(self.parts.clock.now(), step(self.last_request), fx);
-            }
             Request::Command(command, answer) => {
                 self.last_request += 1;
                 let request = self.last_request;
@@ -313,9 +306,7 @@ impl Driver {
         {
             self.feed(Input::Fixed(self.fixed.clone()), fx);
         }
-        self.parts
-            .engine
-            .step(self.parts.clock.now(), Step::Address(input), fx);
+        self.feed(Input::Address(input), fx);
     }
 
     fn run_address_actions(&mut self) {

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use starling_engine::{Engine, Step};
+use starling_engine::{Engine, Input};
 use starling_transfer::Stage;
 use starling_wire::JobId;
 use tokio::task::{AbortHandle, JoinSet};
 
 #[derive(Default)]
 pub(crate) struct Fetches {
-    tasks: JoinSet<Step>,
+    tasks: JoinSet<Input>,
     running: BTreeMap<JobId, AbortHandle>,
 }
 
@@ -26,14 +26,18 @@ impl Fetches {
         for (job, spec) in engine.fetches() {
             self.running.entry(job).or_insert_with(|| {
                 let fetch = stage.prefetch(job, Arc::clone(spec));
-                self.tasks
-                    .spawn(async move { Step::Fetched(job, fetch.await) })
+                self.tasks.spawn(async move {
+                    Input::Fetched {
+                        job,
+                        result: fetch.await,
+                    }
+                })
             });
         }
     }
 
     /// The next result. `None` if no fetch is running.
-    pub(crate) async fn next(&mut self) -> Option<Step> {
+    pub(crate) async fn next(&mut self) -> Option<Input> {
         loop {
             if let Ok(step) = self.tasks.join_next().await? {
                 return Some(step);

@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use starling_api::{ApiError, Event, TaskState, WhyView, codes};
 use starling_engine::sizing::SizingInput;
 use starling_engine::trust::Roster;
-use starling_engine::{Command, CommandError, Engine, Reply, RequestId, Step};
+use starling_engine::{Command, CommandError, Engine, Reply};
 use starling_gossip::Seed;
 use starling_views::dates::Dates;
 use starling_views::refusal::refused;
@@ -40,11 +40,6 @@ pub(crate) type ReadFn = Box<dyn FnOnce(&Engine) + Send>;
 /// A request to the driver.
 pub enum Request {
     Command(Command, oneshot::Sender<Result<Reply, CommandError>>),
-    /// Builds a step from the ID of its request.
-    Step(
-        Box<dyn FnOnce(RequestId) -> Step + Send>,
-        oneshot::Sender<Result<Reply, CommandError>>,
-    ),
     Read(ReadFn),
     /// A measurement, which has no reply.
     Measured(SizingInput),
@@ -116,21 +111,6 @@ impl Handle {
     /// Like [`Handle::command`], with a refusal as an API error.
     pub async fn execute(&self, command: Command) -> Result<Reply, ApiError> {
         self.command(command).await?.map_err(refused)
-    }
-
-    /// Like [`Handle::execute`], for a step that is answered.
-    pub async fn step(
-        &self,
-        step: impl FnOnce(RequestId) -> Step + Send + 'static,
-    ) -> Result<Reply, ApiError> {
-        let (sender, receiver) = oneshot::channel();
-        self.ask(
-            Request::Step(Box::new(step), sender),
-            receiver,
-            REQUEST_TIMEOUT,
-        )
-        .await?
-        .map_err(refused)
     }
 
     /// Runs a closure on the engine's state.

@@ -7,7 +7,7 @@ use starling_wire::{JobId, JobSpec};
 use super::Apply;
 
 /// Asks whether this node would accept a command.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
     pub subject: Subject,
     /// The quota that the project will have by then, if it changes.
@@ -15,7 +15,7 @@ pub struct Check {
 }
 
 /// The command of a [`Check`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Subject {
     /// One service or schedule of a declaration.
     Definition(Box<JobSpec>),

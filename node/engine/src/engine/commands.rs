@@ -53,6 +53,9 @@ impl Engine {
             Command::Submit(_)
             | Command::Start(_)
             | Command::Trigger(_)
+            | Command::Declare(_)
+            | Command::Check(_)
+            | Command::RecordSuccess(_)
             | Command::Drain { .. }
                 if host.is_leaving() =>
             {
@@ -61,6 +64,13 @@ impl Engine {
             Command::Submit(spec) => Err(owner.submit(request, *spec, &mut ctx).err()?),
             Command::Start(job) => Err(owner.start(request, job, &mut ctx).err()?),
             Command::Trigger(job) => Err(owner.trigger(request, job, &mut ctx).err()?),
+            Command::Declare(change) => Err(owner.declare(request, change, &mut ctx).err()?),
+            Command::RecordSuccess(spec) => {
+                Err(owner.record_success(request, *spec, &mut ctx).err()?)
+            }
+            Command::Check(check) => owner.check_command(*check, &ctx).map(|()| Reply::Done),
+            Command::Remove(job) => owner.remove_result(job, &mut ctx),
+            Command::Promote { job, all } => owner.promote(job, all, &mut ctx),
             Command::Stop(target) => owner.stop(target, &mut ctx),
             Command::CancelUpdate(job) => owner.cancel_update(job, &mut ctx),
             Command::Scale { job, count } => owner.scale(job, count, &mut ctx),
@@ -96,6 +106,9 @@ impl Engine {
                 weight,
                 quota,
             } => self.set_project(&name, |it| (it.weight, it.quota) = (weight, quota), now, fx),
+            Command::SetAddresses { project, ranges } => {
+                self.set_project(&project, |entry| entry.addresses = ranges, now, fx)
+            }
             Command::Batch(command) => owner.batch_command(command, &mut ctx),
             Command::Rebalance(job) => owner.request_rebalancing(job, &mut ctx),
             Command::Sizing(command) => owner.sizing_command(command, &mut ctx),

@@ -2,105 +2,21 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
 use starling_wire::declared::DeclaredMessage;
-use starling_wire::route::IpRange;
 use starling_wire::{JobId, JobSpec, NodeId, Time};
 
 use super::Engine;
-use crate::addresses::AddressInput;
 use crate::context::context;
-use crate::declared::{Change, Check, Declarations};
-use crate::effect::{CommandError, Effect, Effects, Reply};
-use crate::input::RequestId;
+use crate::declared::Declarations;
+use crate::effect::Effects;
 
-/// An input that the released [`Input`](crate::Input) cannot express.
-#[doc(hidden)]
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Step {
-    /// A user's command. It is answered by [`Effect::Reply`].
-    Declare(RequestId, Change),
-    /// Asks whether a command would be accepted. It is answered in the same way.
-    Check(RequestId, Box<Check>),
-    /// The end of one of [`Engine::fetches`].
-    Fetched(JobId, Result<(), String>),
-    /// Deletes the record of a finished job. It is answered by [`Effect::Reply`].
-    Remove(RequestId, JobId),
-    /// News about floating addresses.
-    Address(AddressInput),
-    /// Sets the address ranges of a project, on an admin. It is answered by [`Effect::Reply`].
-    SetAddresses(RequestId, String, Vec<IpRange>),
-    /// Stores a job of a backup as succeeded, without running it. It is answered like a submit.
-    RecordSuccess(RequestId, Box<JobSpec>),
-    /// Promotes the current stage of an update, or all its stages. It is answered by [`Effect::Reply`].
-    Promote {
-        request: RequestId,
-        job: JobId,
-        all: bool,
-    },
-}
-
-#[doc(hidden)]
 impl Engine {
-    /// Like [`Engine::handle`].
-    pub fn step(&mut self, now: Time, step: Step, fx: &mut Effects) {
-        let was_touched = self.touched;
-        let (owner, host, mut ctx) = self.split(now, fx);
-        let reply = match step {
-            Step::Address(input) => {
-                // Probes are frequent, and change no job.
-                self.touched = was_touched || matches!(input, AddressInput::Start(..));
-                return self.addresses.handle(input, &self.gossip, now);
-            }
-            Step::SetAddresses(request, name, ranges) => {
-                let reply = self.set_project(&name, |it| it.addresses = ranges, now, fx);
-                fx.after.push(Effect::Reply { request, reply });
-                None
-            }
-            Step::Declare(request, _) | Step::RecordSuccess(request, _) if host.is_leaving() => {
-                Some((request, Err(CommandError::Leaving)))
-            }
-            Step::RecordSuccess(request, spec) => owner
-                .record_success(request, *spec, &mut ctx)
-                .err()
-                .map(|it| (request, Err(it))),
-            Step::Declare(request, change) => owner
-                .declare(request, change, &mut ctx)
-                .err()
-                .map(|it| (request, Err(it))),
-            Step::Check(request, _) if host.is_leaving() => {
-                Some((request, Err(CommandError::Leaving)))
-            }
-            Step::Check(request, check) => Some((
-                request,
-                owner.check_command(*check, &ctx).map(|()| Reply::Done),
-            )),
-            Step::Remove(request, job) => {
-                let reply = owner.remove_result(job, &mut ctx);
-                fx.after.push(Effect::Reply { request, reply });
-                None
-            }
-            Step::Promote { request, job, all } => {
-                let reply = owner.promote(job, all, &mut ctx);
-                fx.after.push(Effect::Reply { request, reply });
-                None
-            }
-            Step::Fetched(job, result) => {
-                host.end_fetch(job, result, &mut ctx);
-                None
-            }
-        };
-        fx.now
-            .extend(reply.map(|(request, reply)| Effect::Reply { request, reply }));
-        self.drain_loopback(now, fx);
-    }
-
+    /// The table of declared services and schedules. Only admins store it.
     pub const fn declarations(&self) -> &Declarations {
         self.owner.declarations()
     }
 
-    /// Whether this node accepts [`Change::Apply`], which only an admin does.
+    /// Whether this node accepts [`Command::Declare`](crate::Command::Declare), which only an admin does.
     pub fn declares(&self) -> bool {
         self.roster().is_admin(&self.gossip.me())
     }

@@ -186,7 +186,7 @@ impl Engine {
             }
             Command::Start(job) => ("start jobs", Some(*job)),
             Command::Batch(BatchCommand::Launch { task, .. }) => ("launch tasks", Some(task.job)),
-            Command::SetProject { .. } => ("change projects", None),
+            Command::SetProject { .. } | Command::SetAddresses { .. } => ("change projects", None),
             Command::RemoveNode { .. } => ("remove nodes", None),
             Command::ForgetVolume(_) => ("forget volumes", None),
             Command::ForgetClass(_) => ("forget classes", None),

@@ -1,10 +1,9 @@
 //! Commands that change declarations, and fetches before updates.
 
-use std::hash::Hasher;
 use std::time::Duration;
 
 use starling_engine::declared::Change;
-use starling_engine::{Effects, RequestId, Step};
+use starling_engine::{Command, Input, RequestId};
 use starling_wire::NodeId;
 
 use super::queue::Action;
@@ -19,21 +18,7 @@ pub const BROKEN: &str = "SIM_BROKEN";
 impl World {
     /// Like [`World::command`], for a change of declarations.
     pub fn declare(&mut self, node: NodeId, change: Change) -> RequestId {
-        self.request_step(node, |request| Step::Declare(request, change))
-    }
-
-    /// Like [`World::command`], for a step that is answered.
-    #[doc(hidden)]
-    pub fn request_step(
-        &mut self,
-        node: NodeId,
-        step: impl FnOnce(RequestId) -> Step,
-    ) -> RequestId {
-        self.requests += 1;
-        if let Some(at) = self.machines.find(&node) {
-            self.push(self.now, at, Action::Step(Box::new(step(self.requests))));
-        }
-        self.requests
+        self.command(node, Command::Declare(change))
     }
 
     /// The size of all frames so far.
@@ -41,23 +26,16 @@ impl World {
         self.tally.messages.spread_bytes + self.tally.messages.placement_bytes
     }
 
-    pub(super) fn feed_step(&mut self, at: u32, step: Step) {
-        // Earlier inputs come first.
-        self.run_batch(at);
-        self.digest.write(&starling_wire::encode(&step));
-        match &step {
-            Step::Fetched(job, _) => _ = self.fetches.remove(&(at, *job)),
-            Step::Remove(_, job) => self.note_removed(*job),
-            Step::Declare(_, change) => self.audit_declaration(change),
+    /// Records the end of a fetch, and the commands that change what the oracles expect.
+    pub(super) fn note_declared_input(&mut self, at: u32, input: &Input) {
+        match input {
+            Input::Fetched { job, .. } => _ = self.fetches.remove(&(at, *job)),
+            Input::Command { command, .. } => match command {
+                Command::Remove(job) => self.note_removed(*job),
+                Command::Declare(change) => self.audit_declaration(change),
+                _ => {}
+            },
             _ => {}
-        }
-        let machine = self.machines.at_mut(at);
-        let (local, mut fx) = (machine.clock.at(self.now), Effects::default());
-        machine.status = None;
-        if let Some(engine) = &mut machine.engine {
-            engine.step(local, step, &mut fx);
-            engine.tick(local, &mut fx);
-            self.after_input(at, fx);
         }
     }
 
@@ -82,7 +60,7 @@ impl World {
             self.push(
                 self.now + Duration::from_micros(self.spawn.1),
                 at,
-                Action::Step(Box::new(Step::Fetched(job, result))),
+                Action::Input(Box::new(Input::Fetched { job, result })),
             );
         }
     }

@@ -8,7 +8,7 @@ use rand::RngExt as _;
 use starling_engine::addresses::{
     AddressAction, AddressInput, Claim, Interfaces, Link, Mac, Mark, Operation,
 };
-use starling_engine::{Effects, Step};
+use starling_engine::{Effects, Input};
 use starling_placement::subnet::{SUBNETS_LABEL, Subnet, can_hold, listed};
 use starling_wire::{NodeId, Time};
 
@@ -115,8 +115,8 @@ impl World {
     pub(super) fn exit_lan(&mut self, at: u32, has_successor: bool) {
         let machine = self.machines.at_mut(at);
         if let Some(engine) = machine.engine.as_mut().filter(|_| self.lan.is_on) {
-            let step = Step::Address(AddressInput::Exit(has_successor));
-            engine.step(machine.clock.at(self.now), step, &mut Effects::default());
+            let input = Input::Address(AddressInput::Exit(has_successor));
+            engine.handle(machine.clock.at(self.now), input, &mut Effects::default());
             self.run_address_actions(at);
         }
     }
@@ -204,7 +204,7 @@ impl World {
         self.push(
             self.now + delay,
             at,
-            Action::Step(Box::new(Step::Address(input))),
+            Action::Input(Box::new(Input::Address(input))),
         );
     }
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
-use starling_engine::{HostSample, Input, Step};
+use starling_engine::{HostSample, Input};
 use starling_wire::{TaskId, Time};
 
 use super::agenda::Attempt;
@@ -11,7 +11,6 @@ use super::agenda::Attempt;
 pub(super) enum Action {
     /// Boxed, because most events are much smaller.
     Input(Box<Input>),
-    Step(Box<Step>),
     /// A frame from a machine, whose link may be gone by the time it arrives.
     Frame {
         from: u32,
@@ -69,7 +68,6 @@ impl Action {
                 )
             }
             Self::Input(input) | Self::Planned(input) => format!("{input:?}"),
-            Self::Step(step) => format!("{step:?}"),
             Self::Tick => "tick".to_owned(),
             Self::Sample | Self::Reading(_) => "sensors read".to_owned(),
             Self::Written(number) => format!("disk done with transaction {number}"),

@@ -159,7 +159,11 @@ impl World {
         let machine = self.machines.at(at);
         match input {
             Input::Command {
-                command: Command::Sizing(SizingCommand::Wake(_)),
+                command:
+                    Command::Sizing(SizingCommand::Wake(_))
+                    | Command::Check(_)
+                    | Command::Remove(_)
+                    | Command::Promote { .. },
                 ..
             } => {}
             Input::Command { command, .. } => {

@@ -88,6 +88,8 @@ impl Trace {
             Input::Sample(_) | Input::CpuTimes(_) | Input::Sizing(_) => ("sample", None),
             Input::Fixed(_) => ("static part", None),
             Input::Task(_) => ("task event", None),
+            Input::Fetched { .. } => ("fetch", None),
+            Input::Address(_) => ("address", None),
             Input::Volume(_) => ("volume", None),
             Input::Command { .. } => ("command", None),
             Input::Durable(_) | Input::NotDurable { .. } | Input::Storage { .. } => ("disk", None),

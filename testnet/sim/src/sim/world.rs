@@ -496,7 +496,6 @@ impl World {
             // Other ticks were superseded by an earlier deadline, and would only multiply.
             Action::Tick if machine.wake == Some(next.at) => self.tick(at),
             Action::Tick => {}
-            Action::Step(step) => self.feed_step(at, *step),
             Action::Written(number) => self.written(at, number),
             Action::DiskDue => self.write_next(at),
             Action::RunnerReturns => self.runner_returns(at),
@@ -603,6 +602,7 @@ impl World {
     /// Records an engine input in the trace and the digest.
     pub(super) fn note(&mut self, at: u32, input: &Input) {
         self.trace.note(self.now, at, input);
+        self.note_declared_input(at, input);
         self.audit_input(input);
         self.audit_sizing_input(at, input);
         let digest = &mut self.digest;

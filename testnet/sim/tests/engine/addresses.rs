@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use starling_engine::addresses::{AddressInput, Interfaces, State};
-use starling_engine::{Command, CommandError, Step, Target};
+use starling_engine::{Command, CommandError, Input, Target};
 use starling_placement::{Capability, subnet};
 use starling_sim::sim::{Options, World};
 use starling_wire::labels::INGRESS_ADDRESS;
@@ -256,9 +256,7 @@ fn an_address_of_the_machine_itself_is_never_renewed() {
         fixed: [INGRESS].into(),
         ..Interfaces::default()
     };
-    world.request_step(nodes[0], |_| {
-        Step::Address(AddressInput::Changed(interfaces))
-    });
+    world.input(nodes[0], Input::Address(AddressInput::Changed(interfaces)));
     // It is not removed either.
     stays(&mut world, INGRESS, &nodes[..1], 1);
     world.run_for(3 * SECOND);

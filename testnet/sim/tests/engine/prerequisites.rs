@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_engine::{Command, Job, Step, Target};
+use starling_engine::{Command, Job, Target};
 use starling_placement::Resources;
 use starling_sim::sim::World;
 use starling_wire::{JobId, JobSpec, NodeId, Readiness, Restart, Time};
@@ -224,8 +224,8 @@ fn a_restored_success_releases_other_jobs_and_never_runs_whenever_its_node_fails
         let nodes = world.nodes();
         let migration = Box::new(job("migrate", 1, &["db:healthy"]));
         let unconditional = Box::new(job("seed", 1, &[]));
-        let request = world.request_step(nodes[0], |it| Step::RecordSuccess(it, migration));
-        world.request_step(nodes[0], |it| Step::RecordSuccess(it, unconditional));
+        let request = world.command(nodes[0], Command::RecordSuccess(migration));
+        world.command(nodes[0], Command::RecordSuccess(unconditional));
         world.run_for(Duration::from_micros(1 << seed));
         let is_acknowledged = matches!(world.replies.get(&request), Some(Ok(_)));
         world.unplug(nodes[0]);

@@ -16,7 +16,7 @@ use starling_backup::restic::Repository;
 use starling_backup::schedule::Settings;
 use starling_content::{Hold, List, MAX_LIST, Store};
 use starling_engine::declared::{Apply, Change, Edit, Provenance, Subject, name_of};
-use starling_engine::{Command, Engine, Step};
+use starling_engine::{Command, Engine};
 use starling_http::Backend as _;
 use starling_peer::backup::{Confidential, Filling};
 use starling_peer::secrets::SecretId;
@@ -426,9 +426,7 @@ impl Restore<'_> {
             let (label, handle) = (success_label(&spec), &self.cluster.local.handle);
             // Without its data, the job must run again.
             if !self.lost_projects.contains(&spec.project) {
-                let recorded = handle
-                    .step(|request| Step::RecordSuccess(request, Box::new(spec)))
-                    .await;
+                let recorded = handle.execute(Command::RecordSuccess(Box::new(spec))).await;
                 match recorded {
                     Err(error) if error.code == codes::INVALID => {
                         self.result.notes.push(format!("{label}: {error}"))

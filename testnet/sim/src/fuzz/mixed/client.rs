@@ -275,9 +275,7 @@ impl<'a> Run<'a> {
             .map(|(node, job)| (node, job.id))
             .collect::<Vec<_>>()
         {
-            let request = self
-                .world
-                .request_step(node, |request| starling_engine::Step::Remove(request, id));
+            let request = self.world.command(node, Command::Remove(id));
             self.requests.insert(request, step);
         }
     }

@@ -1,6 +1,6 @@
 //! Staged updates: the user's promotions, and the check that no update passes a stage without one.
 
-use starling_engine::Step as EngineStep;
+use starling_engine::Command;
 use starling_wire::{JobId, NodeId};
 
 use super::job;
@@ -27,11 +27,7 @@ impl<'a> Run<'a> {
     fn promote_update(&mut self, node: NodeId, job: JobId) -> starling_engine::RequestId {
         self.history.promoted.insert(job);
         self.world
-            .request_step(node, |request| EngineStep::Promote {
-                request,
-                job,
-                all: false,
-            })
+            .command(node, Command::Promote { job, all: false })
     }
 
     pub(super) fn promote_stage(&mut self, step: &'a Step) {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use starling_engine::Step;
 use starling_sim::load::{App, Workload};
 use starling_sim::sim::{BROKEN, Options};
 use starling_wire::update_options::{PROMOTION_WAIT, UpdateOptions};
@@ -99,11 +98,7 @@ fn waits(world: &World, job: JobId) -> bool {
 
 fn promote(world: &mut World, job: JobId) -> Result<Reply, CommandError> {
     let actor = acting_job(world, job).unwrap().actor;
-    let request = world.request_step(actor, |request| Step::Promote {
-        request,
-        job,
-        all: false,
-    });
+    let request = world.command(actor, Command::Promote { job, all: false });
     assert!(world.run_until(5 * SECOND, |it| it.replies.contains_key(&request)));
     world.replies[&request].clone()
 }
