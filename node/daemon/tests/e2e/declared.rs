@@ -364,10 +364,11 @@ async fn a_refused_file_stops_no_job() {
 }
 
 #[tokio::test]
-async fn a_renamed_service_takes_over_the_port_and_the_route() {
+async fn a_renamed_service_takes_over_the_port_the_route_and_the_volume() {
     let world = World::of(1).await;
     let port = starling_testing::free_port();
-    let keys = format!("expose = [{port}]\npublish = ['shop.example={port}']");
+    let keys =
+        format!("expose = [{port}]\npublish = ['shop.example={port}']\nvolumes = ['home_data']");
     for name in ["web", "site"] {
         let file = write(&world, &service(&world, name, 1, &keys));
         world

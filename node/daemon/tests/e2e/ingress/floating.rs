@@ -268,3 +268,30 @@ command = ["sh", "-c", "exec dnsmasq -d -q -R -p 5353 -C /dev/null --txt-record=
     }
     world.end().await;
 }
+
+#[tokio::test]
+async fn a_renamed_service_takes_over_the_address() {
+    let Some(lan) = wires(1) else {
+        return;
+    };
+    let world = World::on(&lan, 1).await;
+    for name in ["web", "site"] {
+        let job = crate::declared::service(&world, name, 1, &format!("address = '{V4}'"));
+        let file = crate::declared::write(&world, &job);
+        world
+            .cli(0, &["apply", "--prune", "--detach", "-f", &file])
+            .await
+            .ok();
+        until("the service has the address", SOON, async || {
+            let all = world.client(0).addresses().await.unwrap().items;
+            let is_held = all
+                .iter()
+                .any(|view| view.service.as_deref() == Some(name) && view.holders.len() == 1);
+            is_held.then_some(()).ok_or_else(|| format!("{all:?}"))
+        })
+        .await;
+    }
+    let events = world.cli(0, &["events"]).await.ok();
+    assert!(events.contains("address-taken"), "{events}");
+    world.end().await;
+}
