@@ -35,6 +35,8 @@ fn contains(current: &Value, recorded: &Value) -> bool {
             let mut items = recorded.iter();
             items.all(|item| rest.any(|found| contains(found, item)))
         }
+        // jq writes 1.0 as 1.
+        (Value::Number(current), Value::Number(recorded)) => current.as_f64() == recorded.as_f64(),
         _ => current == recorded,
     }
 }
@@ -88,7 +90,13 @@ async fn opens_whole(version: &str, database: &str) {
     let output = world.cli(0, &["logs", "report.1"]).await.ok();
     assert_eq!(output, "report 1\n");
     let into = world.root().join("results");
-    let collect = ["collect", "report.1", "--into", into.to_str().unwrap()];
+    let collect = [
+        "collect",
+        "report.1",
+        "--merge",
+        "--into",
+        into.to_str().unwrap(),
+    ];
     world.cli(0, &collect).await.ok();
     let result = fs::read_to_string(into.join("result.out")).unwrap();
     assert_eq!(result, "an input file\n");

@@ -20,8 +20,11 @@ fn installed(world: &World, at: usize) -> PathBuf {
 }
 
 /// A cluster with a node for each of these programs, and a service on each node.
-async fn cluster(programs: [&Path; 3], timeouts: &str) -> World {
-    let mut world = World::with_timeouts(0, &[], timeouts).await;
+async fn cluster(programs: [&Path; 3], timeouts: Option<&str>) -> World {
+    let mut world = World::of(0).await;
+    if let Some(timeouts) = timeouts {
+        world.fleet.set_env("STARLING_TEST_TIMEOUTS", timeouts);
+    }
     // The test restarts a daemon, as systemd would.
     world.fleet.set_env("STARLING_LEAVE_STATUS", "0");
     let mut file = String::new();
@@ -31,7 +34,11 @@ async fn cluster(programs: [&Path; 3], timeouts: &str) -> World {
         fs::copy(source, &program).unwrap();
         world.fleet.set_program(&program);
         world.fleet.add().await.unwrap();
+        // A reload keeps the arguments, so the daemon needs its fixed port from the start.
+        world.has_address_book(at).await;
         world.keep_address(at).await;
+        world.fleet.hang_up(at).await.unwrap();
+        world.boot(at).await;
         let keys = format!("constraints = ['name=node-{at}']\nreplace_after = '5m'");
         file += &declared::service(&world, &format!("web{at}"), 1, &keys);
     }
@@ -69,7 +76,7 @@ async fn is_upgraded(world: &World, at: usize) -> bool {
 #[ignore = "needs builds of the released versions"]
 async fn three_nodes_are_upgraded_under_load_without_restarting_a_task() {
     let Some(old) = previous() else { return };
-    let world = cluster([&old; 3].map(PathBuf::as_path), "trial=5s").await;
+    let world = cluster([&old; 3].map(PathBuf::as_path), Some("trial=5s")).await;
     let package = package(&world).await;
     let starts = world.root().join("load");
     let script = format!("echo $STARLING_INDEX >>{}; sleep 0.3", starts.display());
@@ -97,11 +104,20 @@ async fn three_nodes_are_upgraded_under_load_without_restarting_a_task() {
         started().lines().count() > before + 20
     })
     .await;
-    let summary = world.job_when(0, &load, |_| true).await.summary;
-    assert_eq!((summary.failed, summary.retries), (0, 0));
+    let job = world.job_when(0, &load, |_| true).await;
+    let repeated = job
+        .tasks
+        .iter()
+        .filter(|task| task.attempts > 1 || task.moves > 0);
+    let repeated = Vec::from_iter(repeated);
     let started = started();
     let distinct = BTreeSet::from_iter(started.lines());
-    assert_eq!(distinct.len(), started.lines().count());
+    assert_eq!(distinct.len(), started.lines().count(), "{repeated:#?}");
+    assert_eq!(
+        (job.summary.failed, job.summary.retries),
+        (0, 0),
+        "{repeated:#?}"
+    );
     assert_eq!(processes_are(&world, &SERVICES).await, SERVICES.len());
     world.end().await;
 }
@@ -110,7 +126,7 @@ async fn three_nodes_are_upgraded_under_load_without_restarting_a_task() {
 #[ignore = "needs builds of the released versions"]
 async fn a_failed_trial_returns_to_the_previous_release_with_all_that_was_stored() {
     let Some(old) = previous() else { return };
-    let mut world = cluster([&old; 3].map(PathBuf::as_path), "trial=1h").await;
+    let mut world = cluster([&old; 3].map(PathBuf::as_path), Some("trial=1h")).await;
     let upgrade = ["upgrade", "--detach", &package(&world).await];
     world.cli(0, &upgrade).await.ok();
     let first = until("a trial has begun", 5 * SOON, async || {
@@ -153,7 +169,7 @@ async fn a_member_of_an_earlier_release_halts_the_upgrade_before_anything_change
     let [.., earlier, old] = &released()[..] else {
         return;
     };
-    let world = cluster([old, old, earlier], "trial=5s").await;
+    let world = cluster([old, old, earlier], None).await;
     let incarnation = async |at: usize| {
         let name = format!("node-{at}");
         world.node_when(at, &name, SOON, |_| true).await.incarnation
@@ -163,8 +179,8 @@ async fn a_member_of_an_earlier_release_halts_the_upgrade_before_anything_change
     let upgrade = world.spawn(0, &["upgrade", &package(&world).await]);
     let refused = finish_within(upgrade, 5 * SOON).await;
     assert_eq!(refused.code, 1, "{refused:?}");
-    for part in ["node-2", "0.4.0", "nodes rm"] {
-        assert!(refused.out.contains(part), "{refused:?}");
+    for part in ["node-2 (0.3.0", "upgrade these to 0.4.0", "nodes rm"] {
+        assert!(refused.err.contains(part), "{refused:?}");
     }
     assert!(!is_upgraded(&world, 0).await && !is_upgraded(&world, 1).await);
     assert_eq!([incarnation(0).await, incarnation(1).await], before);
