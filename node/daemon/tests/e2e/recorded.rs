@@ -83,6 +83,8 @@ async fn opens_whole(version: &str, database: &str) {
     let mut world = World::with(0, &flags).await;
     let dir = world.root().join("node-0");
     unpack(&recorded(version, "data.tar.gz"), &dir).await;
+    // The file belongs to one boot of one machine.
+    fs::remove_file(dir.join("clock")).unwrap();
     world.fleet.add().await.unwrap();
 
     gives_the_answers(&world, version, |_| true).await;
