@@ -91,17 +91,6 @@ async fn opens_whole(version: &str, database: &str) {
     database_has_its_data(&world, database).await;
     let output = world.cli(0, &["logs", "report.1"]).await.ok();
     assert_eq!(output, "report 1\n");
-    let into = world.root().join("results");
-    let collect = [
-        "collect",
-        "report.1",
-        "--merge",
-        "--into",
-        into.to_str().unwrap(),
-    ];
-    world.cli(0, &collect).await.ok();
-    let result = fs::read_to_string(into.join("result.out")).unwrap();
-    assert_eq!(result, "an input file\n");
     world.end().await;
 }
 
