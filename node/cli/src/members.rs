@@ -61,7 +61,7 @@ enum TrustCommand {
     },
     /// Create the membership log of a cluster that has only a shared secret
     ///
-    /// The current members become admins. Old tokens and nodes of older versions work until `trust lock`.
+    /// The current members become admins. Old tokens work until `trust lock`.
     Enable {
         /// Do not ask for confirmation
         #[arg(long, short)]

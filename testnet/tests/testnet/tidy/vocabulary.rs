@@ -116,9 +116,8 @@ fn names_use_no_retired_word() {
         let name = relative(&path);
         found.extend(has_retired_name(&name).then(|| name.clone()));
         let text = fs::read_to_string(&path).unwrap();
-        for (before, line) in [""].into_iter().chain(text.lines()).zip(text.lines()) {
+        for line in text.lines() {
             let item = declared(line).filter(|item| has_retired_name(item));
-            let item = item.filter(|_| !before.contains("#[deprecated"));
             found.extend(item.map(|item| format!("{name}: {item}")));
         }
     }
