@@ -1,24 +1,26 @@
 //! Measures the round-trip time of a frame between two nodes in one process over the loopback interface: `cargo run
 //! --release -p starling-net --example latency`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use starling_net::{ClusterSecret, Net, NetConfig, NetError, NetEvent};
+use starling_net::{ClusterSecret, Net, NetConfig, NetError, NetEvent, Pings};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 const ROUNDS: usize = 20_000;
 
 async fn node(seed: u8) -> Result<(Net, mpsc::Receiver<NetEvent>), NetError> {
-    let (net, events, _) = starling_net::start(NetConfig {
+    let config = NetConfig {
         key_seed: [seed; 32],
-        secret: ClusterSecret::from_bytes([1; 32]),
         listen: vec!["/ip4/127.0.0.1/tcp/0".into()],
         mdns: false,
         advertise_loopback: true,
         agent: "latency".into(),
-    })
-    .await?;
+        pings: Pings::Enabled,
+    };
+    let secret = Arc::new(ClusterSecret::from_bytes([1; 32]));
+    let (net, events, _) = starling_net::start(config, secret).await?;
     Ok((net, events))
 }
 

@@ -1,4 +1,4 @@
-//! Admission by a policy of the application, for clusters without a shared secret. Noise proves the peer's ID, and the
+//! Admission by a policy of the application. Noise proves the peer's ID. Unless both ends have the cluster's secret, the
 //! policy then talks to the peer over the encrypted stream. libp2p sees the connection only after that, so identify,
 //! pings, relays, links and calls are unavailable to a peer that has not been admitted.
 
@@ -25,7 +25,7 @@ pub trait AdmissionPolicy: Send + Sync {
     /// The cluster's public ID, which never changes.
     fn cluster(&self) -> ClusterId;
 
-    /// The cluster's secret, while it admits peers. Two nodes that both have it use the handshake of earlier versions.
+    /// The cluster's secret, while it admits peers. Two nodes that both have it need no introduction.
     fn secret(&self) -> Option<ClusterSecret>;
 
     /// The peer's current standing. This must not block.
@@ -38,6 +38,29 @@ pub trait AdmissionPolicy: Send + Sync {
         peer: NodeId,
         channel: Channel<'a>,
     ) -> BoxFuture<'a, Result<(), Rejection>>;
+}
+
+/// The policy that admits exactly the peers that know the secret.
+impl AdmissionPolicy for ClusterSecret {
+    fn cluster(&self) -> ClusterId {
+        self.cluster_id()
+    }
+
+    fn secret(&self) -> Option<ClusterSecret> {
+        Some(self.clone())
+    }
+
+    fn standing(&self, _: NodeId) -> Standing {
+        Standing::Unknown
+    }
+
+    fn introduce<'a>(
+        &'a self,
+        peer: NodeId,
+        _: Channel<'a>,
+    ) -> BoxFuture<'a, Result<(), Rejection>> {
+        Box::pin(std::future::ready(Err(barred(peer))))
+    }
 }
 
 /// The relation of a peer to the cluster.
@@ -134,47 +157,37 @@ impl std::fmt::Debug for Channel<'_> {
 }
 
 /// The admission rules of one network, shared by the transport and the driver.
-pub(crate) enum Gate {
-    Secret(ClusterSecret),
-    Policy {
-        policy: Arc<dyn AdmissionPolicy>,
-        /// The members whose latest connection the policy admitted.
-        introduced: Mutex<HashSet<NodeId>>,
-    },
-}
-
-fn lock(introduced: &Mutex<HashSet<NodeId>>) -> MutexGuard<'_, HashSet<NodeId>> {
-    introduced.lock().unwrap_or_else(PoisonError::into_inner)
+pub(crate) struct Gate {
+    policy: Arc<dyn AdmissionPolicy>,
+    /// The members whose latest connection the policy admitted.
+    introduced: Mutex<HashSet<NodeId>>,
 }
 
 impl Gate {
-    pub(crate) fn of_policy(policy: Arc<dyn AdmissionPolicy>) -> Self {
+    pub(crate) fn new(policy: Arc<dyn AdmissionPolicy>) -> Self {
         let introduced = Mutex::default();
-        Self::Policy { policy, introduced }
+        Self { policy, introduced }
+    }
+
+    fn introduced(&self) -> MutexGuard<'_, HashSet<NodeId>> {
+        self.introduced
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn cluster(&self) -> ClusterId {
-        match self {
-            Self::Secret(secret) => secret.cluster_id(),
-            Self::Policy { policy, .. } => policy.cluster(),
-        }
+        self.policy.cluster()
     }
 
     pub(crate) fn secret(&self) -> Option<ClusterSecret> {
-        match self {
-            Self::Secret(secret) => Some(secret.clone()),
-            Self::Policy { policy, .. } => policy.secret(),
-        }
+        self.policy.secret()
     }
 
     /// The key with which the peer must prove a new link, or `None` if it may not be connected.
     pub(crate) fn link_key(&self, peer: NodeId) -> Option<[u8; 32]> {
         let secret = || self.secret().map(|secret| secret.link_key());
-        let Self::Policy { policy, introduced } = self else {
-            return secret();
-        };
-        match policy.standing(peer) {
-            Standing::Member if lock(introduced).contains(&peer) => Some(PUBLIC_LINK_KEY),
+        match self.policy.standing(peer) {
+            Standing::Member if self.introduced().contains(&peer) => Some(PUBLIC_LINK_KEY),
             Standing::Member => Some(secret().unwrap_or(PUBLIC_LINK_KEY)),
             Standing::Unknown => secret(),
             Standing::Barred => None,
@@ -183,9 +196,7 @@ impl Gate {
 
     /// Checks a peer whose connection relies on the secret.
     pub(crate) fn admit_by_secret(&self, peer: NodeId) -> Result<(), Rejection> {
-        if let Self::Policy { introduced, .. } = self {
-            lock(introduced).remove(&peer);
-        }
+        self.introduced().remove(&peer);
         self.link_key(peer).map(drop).ok_or_else(|| barred(peer))
     }
 
@@ -196,11 +207,8 @@ impl Gate {
         stream: &mut dyn Duplex,
         is_dialer: bool,
     ) -> Result<(), Rejection> {
-        let Self::Policy { policy, introduced } = self else {
-            return Err(barred(peer));
-        };
         let channel = Channel { stream, is_dialer };
-        if let Err(rejection) = policy.introduce(peer, channel).await {
+        if let Err(rejection) = self.policy.introduce(peer, channel).await {
             // On a circuit or on QUIC, dropping the stream could discard the explanation.
             let close = async {
                 stream.close().await?;
@@ -209,10 +217,10 @@ impl Gate {
             let _ = timeout(CLOSE_TIMEOUT, close).await;
             return Err(rejection);
         }
-        if policy.standing(peer) != Standing::Member {
+        if self.policy.standing(peer) != Standing::Member {
             return Err(barred(peer));
         }
-        lock(introduced).insert(peer);
+        self.introduced().insert(peer);
         Ok(())
     }
 }

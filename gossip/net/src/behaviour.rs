@@ -57,7 +57,6 @@ pub(crate) struct Behaviour {
 pub(crate) fn swarm(
     key: &Keypair,
     config: &NetConfig,
-    pings: Pings,
     router: &Arc<Router>,
     gate: &Arc<Gate>,
     diversion: Diversion,
@@ -91,7 +90,7 @@ pub(crate) fn swarm(
     let behaviour = Behaviour {
         limits: connection_limits::Behaviour::new(limits),
         streams: streams::Behaviour::default(),
-        ping: (pings == Pings::Enabled)
+        ping: (config.pings == Pings::Enabled)
             .then(|| ping::Behaviour::new(ping))
             .into(),
         identify: identify::Behaviour::new(identify),

@@ -4,15 +4,11 @@ use std::time::Duration;
 
 use starling_types::NodeId;
 
-use crate::ClusterSecret;
-
 /// How to start the network of one node.
 #[derive(Debug, Clone)]
 pub struct NetConfig {
     /// The 32-byte secret seed of the node's Ed25519 key.
     pub key_seed: [u8; 32],
-    /// The secret of the cluster that the node belongs to.
-    pub secret: ClusterSecret,
     /// The multiaddresses to listen on, for example `/ip4/0.0.0.0/tcp/4310`. May be empty: such a
     /// node only dials.
     pub listen: Vec<String>,
@@ -23,6 +19,18 @@ pub struct NetConfig {
     pub advertise_loopback: bool,
     /// The agent string sent to peers, for example `starling/0.1.0`.
     pub agent: String,
+    /// Whether connections are pinged.
+    pub pings: Pings,
+}
+
+/// Whether connections are pinged, which measures them and closes those that have failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pings {
+    /// Both ends ping every 15 s.
+    Enabled,
+    /// Neither end pings, so an idle connection causes no traffic, and relayed links rarely retry the direct addresses.
+    /// The application must detect failed links.
+    Disabled,
 }
 
 /// An event from the network to the application.

@@ -11,17 +11,19 @@
 //!
 //! ```no_run
 //! # async fn demo() -> Result<(), starling_net::NetError> {
-//! use starling_net::{ClusterSecret, NetConfig, NetEvent};
+//! use std::sync::Arc;
 //!
-//! let (net, mut events, _calls) = starling_net::start(NetConfig {
+//! use starling_net::{ClusterSecret, NetConfig, NetEvent, Pings};
+//!
+//! let config = NetConfig {
 //!     key_seed: [7; 32],
-//!     secret: ClusterSecret::generate(),
 //!     listen: vec!["/ip4/0.0.0.0/tcp/4310".into()],
 //!     mdns: false,
 //!     advertise_loopback: false,
 //!     agent: "starling/0.1.0".into(),
-//! })
-//! .await?;
+//!     pings: Pings::Enabled,
+//! };
+//! let (net, mut events, _calls) = starling_net::start(config, Arc::new(ClusterSecret::generate())).await?;
 //! while let Some(event) = events.recv().await {
 //!     if let NetEvent::Up { peer } = event {
 //!         net.send(peer, false, b"hello".to_vec());
@@ -64,13 +66,13 @@ pub use addr::{check_addr, is_relay_addr};
 pub use admission::{AdmissionPolicy, Channel, Rejection, Standing};
 pub use call::{CallBytes, CallReply, CallStream, IncomingCall, MAX_CHUNK, MAX_REQUEST};
 pub use call::{CallIo, call_over};
-pub use config::{NetConfig, NetEvent, PeerStatus, Route};
+pub use config::{NetConfig, NetEvent, PeerStatus, Pings, Route};
 pub use dial_back::is_observed_addr;
 pub use divert::LINK_PROTOCOL;
 pub use error::NetError;
 pub use host::{HostPort, HostPortError};
 pub use link::MAX_FRAME;
-pub use net::{Net, Pings, start, start_with, start_with_policy};
+pub use net::{Net, start};
 pub use outbox::OUTBOX_CAP;
 pub use secret::{ClusterId, ClusterSecret};
 pub use stats::{ClassStats, NetStats};

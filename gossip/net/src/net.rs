@@ -51,44 +51,9 @@ pub struct Net {
 /// reading. Dropping the event receiver shuts the network down.
 pub async fn start(
     config: NetConfig,
-) -> Result<(Net, mpsc::Receiver<NetEvent>, mpsc::Receiver<IncomingCall>), NetError> {
-    start_with(config, Pings::Enabled).await
-}
-
-/// Whether connections are pinged, which measures them and closes those that have failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pings {
-    /// Both ends ping every 15 s.
-    Enabled,
-    /// Neither end pings, so an idle connection causes no traffic, and relayed links rarely retry the direct addresses.
-    /// The application must detect failed links.
-    Disabled,
-}
-
-/// Like [`start`], with a choice of pings.
-pub async fn start_with(
-    config: NetConfig,
-    pings: Pings,
-) -> Result<(Net, mpsc::Receiver<NetEvent>, mpsc::Receiver<IncomingCall>), NetError> {
-    let gate = Gate::Secret(config.secret.clone());
-    start_behind(config, pings, gate).await
-}
-
-/// Like [`start_with`], but the policy admits peers and supplies the secret. [`NetConfig::secret`] is not used.
-pub async fn start_with_policy(
-    config: NetConfig,
-    pings: Pings,
     policy: Arc<dyn AdmissionPolicy>,
 ) -> Result<(Net, mpsc::Receiver<NetEvent>, mpsc::Receiver<IncomingCall>), NetError> {
-    start_behind(config, pings, Gate::of_policy(policy)).await
-}
-
-async fn start_behind(
-    config: NetConfig,
-    pings: Pings,
-    gate: Gate,
-) -> Result<(Net, mpsc::Receiver<NetEvent>, mpsc::Receiver<IncomingCall>), NetError> {
-    let gate = Arc::new(gate);
+    let gate = Arc::new(Gate::new(policy));
     let key = Keypair::ed25519_from_bytes(config.key_seed)
         .map_err(|error| NetError::Key(error.to_string()))?;
     let me = addr::node_of(&key.public().to_peer_id())
@@ -96,7 +61,7 @@ async fn start_behind(
     let stats = Arc::new(Counters::default());
     let router = Router::new(stats.clone());
     let diversion = Diversion::default();
-    let mut swarm = behaviour::swarm(&key, &config, pings, &router, &gate, diversion.clone())?;
+    let mut swarm = behaviour::swarm(&key, &config, &router, &gate, diversion.clone())?;
     let mut listeners = HashSet::new();
     // The node's own addresses may overlap, so all probes come first.
     for text in &config.listen {
@@ -130,7 +95,7 @@ async fn start_behind(
         me,
         gate: gate.clone(),
         advertise_all: config.advertise_loopback,
-        pings,
+        pings: config.pings,
         swarm,
         commands: command_rx,
         events,

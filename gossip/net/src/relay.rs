@@ -270,21 +270,21 @@ mod tests {
     async fn a_connected_peer_without_a_proven_link_gets_no_reservation() {
         let config = NetConfig {
             key_seed: [1; 32],
-            secret: ClusterSecret::from_bytes([2; 32]),
             listen: vec!["/ip4/127.0.0.1/tcp/0".into()],
             mdns: false,
             advertise_loopback: true,
             agent: "test".into(),
+            pings: Pings::Enabled,
         };
-        let (net, _events, _calls) = crate::start(config.clone()).await.unwrap();
+        let secret = Arc::new(ClusterSecret::from_bytes([2; 32]));
+        let (net, _events, _calls) = crate::start(config.clone(), secret.clone()).await.unwrap();
         // A swarm without a driver connects but never proves a link, like a stranger on QUIC.
         let router = Router::new(Arc::default());
         let mut swarm = behaviour::swarm(
             &Keypair::generate_ed25519(),
             &config,
-            Pings::Enabled,
             &router,
-            &Arc::new(Gate::Secret(config.secret.clone())),
+            &Arc::new(Gate::new(secret)),
             Arc::default(),
         )
         .unwrap();

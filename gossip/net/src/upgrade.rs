@@ -160,11 +160,11 @@ impl UpgradeInfo for ClusterNoise {
             name: format!("/starling/{cluster}/noise"),
             secret: Some(secret),
         });
-        let by_policy = matches!(*self.gate, Gate::Policy { .. }).then(|| Offer {
+        let by_policy = Offer {
             name: format!("/starling/{cluster}/noise/2"),
             secret: None,
-        });
-        by_secret.into_iter().chain(by_policy).collect()
+        };
+        by_secret.into_iter().chain([by_policy]).collect()
     }
 }
 
@@ -382,7 +382,7 @@ mod tests {
         socket: T,
         is_dialer: bool,
     ) -> Result<Admitted<Compat<T>>, AdmissionError> {
-        let gate = Arc::new(Gate::Secret(ClusterSecret::from_bytes(secret)));
+        let gate = Arc::new(Gate::new(Arc::new(ClusterSecret::from_bytes(secret))));
         let noise = ClusterNoise::new(&Keypair::generate_ed25519(), gate).unwrap();
         let offer = noise.protocol_info().remove(0);
         noise.shake(socket.compat(), offer, is_dialer).await

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::common::{Node, TEST_TIMEOUT, config, pair};
+use crate::common::{Node, SECRET, TEST_TIMEOUT, config, pair, secret};
 
 #[tokio::test]
 async fn two_nodes_link_and_exchange_frames_of_all_sizes() {
@@ -233,7 +233,9 @@ async fn an_address_in_use_is_named_with_the_remedy() {
     let a = Node::start().await;
     let mut config = config();
     config.listen = a.addrs();
-    let error = starling_net::start(config.clone()).await.unwrap_err();
+    let error = starling_net::start(config.clone(), secret(SECRET))
+        .await
+        .unwrap_err();
     let message = error.to_string();
     assert!(matches!(error, NetError::AddressInUse { .. }), "{message}");
     assert!(
@@ -242,7 +244,7 @@ async fn an_address_in_use_is_named_with_the_remedy() {
     );
     config.listen = vec!["localhost:80".into()];
     assert!(matches!(
-        starling_net::start(config).await,
+        starling_net::start(config, secret(SECRET)).await,
         Err(NetError::BadAddress { .. })
     ));
 }
@@ -424,9 +426,7 @@ async fn garbage_on_the_port_does_no_harm() {
 #[tokio::test]
 async fn a_node_of_another_cluster_is_refused_with_a_reason_on_both_sides() {
     let mut a = Node::start().await;
-    let mut config = config();
-    config.secret = starling_net::ClusterSecret::from_bytes([43; 32]);
-    let mut b = Node::with(config).await;
+    let mut b = Node::with_policy(config(), secret([43; 32])).await;
     a.dial(&b);
     for node in [&mut a, &mut b] {
         let message = node.refused().await;

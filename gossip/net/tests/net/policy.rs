@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use starling_net::{
-    AdmissionPolicy, Channel, ClusterId, ClusterSecret, NetConfig, NetEvent, Pings, Rejection,
-    Route, Standing, is_relay_addr,
+    AdmissionPolicy, Channel, ClusterId, ClusterSecret, NetConfig, NetEvent, Rejection, Route,
+    Standing, is_relay_addr,
 };
 use starling_types::NodeId;
 use tokio::time::timeout;
@@ -68,16 +68,9 @@ impl AdmissionPolicy for List {
 
 /// Starts a node and adds it to the list.
 async fn member(list: &Arc<List>, config: NetConfig) -> Node {
-    let started = starling_net::start_with_policy(config, Pings::Enabled, list.clone());
-    let (net, events, calls) = started.await.unwrap();
-    let id = net.node();
-    list.set(id, Standing::Member);
-    Node {
-        net,
-        id,
-        events,
-        calls,
-    }
+    let node = Node::with_policy(config, list.clone()).await;
+    list.set(node.id, Standing::Member);
+    node
 }
 
 async fn link(a: &mut Node, b: &mut Node) {

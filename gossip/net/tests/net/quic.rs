@@ -1,9 +1,9 @@
 //! Links and calls over QUIC, where admission depends on the link proof alone.
 #![cfg(feature = "quic")]
 
-use starling_net::{ClusterSecret, NetConfig};
+use starling_net::NetConfig;
 
-use crate::common::{Node, config};
+use crate::common::{Node, config, secret};
 
 fn quic() -> NetConfig {
     NetConfig {
@@ -31,8 +31,7 @@ async fn members_link_and_call_over_quic() {
 #[tokio::test]
 async fn a_wrong_secret_is_refused_on_both_sides_over_quic() {
     let mut a = Node::with(quic()).await;
-    let secret = ClusterSecret::from_bytes([43; 32]);
-    let mut b = Node::with(NetConfig { secret, ..quic() }).await;
+    let mut b = Node::with_policy(quic(), secret([43; 32])).await;
     a.dial(&b);
     assert!(b.refused().await.contains("refused"));
     let message = a.refused().await;

@@ -22,7 +22,7 @@ use starling_http::{HttpConfig, Listeners};
 use starling_ingress::IngressListeners;
 use starling_local::clock::Clock;
 use starling_local::identity::DataDir;
-use starling_net::{ClusterSecret, IncomingCall, Net, NetConfig, NetEvent, Pings};
+use starling_net::{IncomingCall, Net, NetConfig, NetEvent, Pings};
 use starling_placement::Capability;
 use starling_probe::Board;
 use starling_services::Supervisor;
@@ -214,15 +214,14 @@ async fn open_network(args: &UpArgs, admission: &Admission) -> Result<Network, C
     };
     let config = NetConfig {
         key_seed: admission.key,
-        // The policy supplies the real secret.
-        secret: ClusterSecret::generate(),
         listen,
         mdns: !args.no_mdns && !loopback_only,
         advertise_loopback: args.advertise_loopback || loopback_only,
         agent: format!("starling/{}", env!("CARGO_PKG_VERSION")),
+        pings,
     };
     let policy = Arc::new(admission.membership.clone());
-    let opened = starling_net::start_with_policy(config, pings, policy);
+    let opened = starling_net::start(config, policy);
     let failed = |error| CliError::Other(format!("--listen: {}", report(&error)));
     let (net, events, calls) = opened.await.map_err(failed)?;
     let port = tcp_port(&args.listen).or_else(|| tcp_port(&net.listen_addrs()));

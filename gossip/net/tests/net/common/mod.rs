@@ -1,10 +1,11 @@
 //! A test node: one network with its events and calls, and helpers that wait with a timeout.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use starling_net::{ClusterSecret, IncomingCall, Net, NetConfig, NetEvent};
+use starling_net::{AdmissionPolicy, ClusterSecret, IncomingCall, Net, NetConfig, NetEvent, Pings};
 use starling_types::NodeId;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -30,14 +31,18 @@ pub fn seed() -> [u8; 32] {
     seed
 }
 
+pub fn secret(bytes: [u8; 32]) -> Arc<ClusterSecret> {
+    Arc::new(ClusterSecret::from_bytes(bytes))
+}
+
 pub fn config() -> NetConfig {
     NetConfig {
         key_seed: seed(),
-        secret: ClusterSecret::from_bytes(SECRET),
         listen: vec!["/ip4/127.0.0.1/tcp/0".into()],
         mdns: false,
         advertise_loopback: true,
         agent: "test".into(),
+        pings: Pings::Enabled,
     }
 }
 
@@ -47,7 +52,11 @@ impl Node {
     }
 
     pub async fn with(config: NetConfig) -> Self {
-        let (net, events, calls) = starling_net::start(config).await.unwrap();
+        Self::with_policy(config, secret(SECRET)).await
+    }
+
+    pub async fn with_policy(config: NetConfig, policy: Arc<dyn AdmissionPolicy>) -> Self {
+        let (net, events, calls) = starling_net::start(config, policy).await.unwrap();
         Self {
             id: net.node(),
             net,
