@@ -2,10 +2,9 @@
 
 pub mod command;
 
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use starling_api::text::plain;
 use starling_placement::Policy;
 
@@ -149,7 +148,7 @@ fn play_ranked(
         stop,
         progress,
         |at, (name, player, case)| {
-            let mut traced = plan.trace.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut traced = plan.trace.lock();
             let sink = if at == 0 { traced.take() } else { None };
             drop(traced);
             progress.says(&format!("{name}, seed {}", case.seed));

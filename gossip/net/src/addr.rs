@@ -3,12 +3,12 @@
 //! they reach a transport.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use libp2p::core::ConnectedPoint;
 use libp2p::multiaddr::Protocol;
 use libp2p::multihash::Multihash;
 use libp2p::{Multiaddr, PeerId};
+use parking_lot::{Mutex, MutexGuard};
 use starling_types::NodeId;
 
 use crate::{NetError, host, relay};
@@ -273,7 +273,7 @@ pub(crate) struct OwnAddrs {
 
 impl Published {
     pub(crate) fn lock(&self) -> MutexGuard<'_, OwnAddrs> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// All addresses. Peers try only the first eight, so further interfaces and observed addresses come last. One

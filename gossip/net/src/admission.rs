@@ -4,11 +4,12 @@
 
 use std::collections::HashSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use parking_lot::{Mutex, MutexGuard};
 use starling_types::NodeId;
 use tokio::time::timeout;
 
@@ -170,9 +171,7 @@ impl Gate {
     }
 
     fn introduced(&self) -> MutexGuard<'_, HashSet<NodeId>> {
-        self.introduced
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.introduced.lock()
     }
 
     pub(crate) fn cluster(&self) -> ClusterId {

@@ -3,9 +3,10 @@
 //! has just removed.
 
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use starling_types::NodeId;
 use tokio::time::Instant;
 
@@ -59,7 +60,7 @@ impl Router {
             tracing::warn!(peer = %to.short(), bytes = frame.len(), "frame too large, dropped");
             return drop_it();
         }
-        let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+        let routes = self.routes.read();
         let Some(route) = routes.get(&to) else {
             return drop_it();
         };
@@ -78,7 +79,7 @@ impl Router {
 
     /// Whether an admitted link to the node is in use.
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {
-        let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+        let routes = self.routes.read();
         routes
             .get(&node)
             .is_some_and(|route| matches!(route.mode, Mode::Linked))
@@ -90,7 +91,7 @@ impl Router {
             outbox: outbox.clone(),
             mode: Mode::Linked,
         };
-        let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
+        let mut routes = self.routes.write();
         if let Some(old) = routes.insert(node, route)
             && !Arc::ptr_eq(&old.outbox, outbox)
         {
@@ -100,7 +101,7 @@ impl Router {
 
     /// Buffers frames while a link is being established.
     pub(crate) fn wait(&self, node: NodeId) {
-        let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
+        let mut routes = self.routes.write();
         match routes.get_mut(&node) {
             Some(Route {
                 mode: Mode::Linked, ..
@@ -123,7 +124,7 @@ impl Router {
     pub(crate) fn idle(&self, node: NodeId, failed: bool) {
         let not_before = Instant::now() + if failed { REDIAL_DELAY } else { Duration::ZERO };
         let outbox = Outbox::new(self.stats.clone());
-        let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
+        let mut routes = self.routes.write();
         routes.insert(
             node,
             Route {
@@ -135,9 +136,6 @@ impl Router {
 
     /// Removes the route and drops its waiting frames.
     pub(crate) fn forget(&self, node: NodeId) {
-        self.routes
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(&node);
+        self.routes.write().remove(&node);
     }
 }

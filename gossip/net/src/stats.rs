@@ -2,9 +2,10 @@
 //! need only totals.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use starling_types::NodeId;
 
 /// One counter.
@@ -93,9 +94,7 @@ impl Drop for OpenCall {
 
 impl Counters {
     pub(crate) fn open_calls(&self) -> MutexGuard<'_, BTreeMap<NodeId, usize>> {
-        self.open_calls
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.open_calls.lock()
     }
 
     pub(crate) const fn class(&self, urgent: bool) -> &ClassCounters {

@@ -6,9 +6,9 @@ mod watch;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Mutex;
 
 use clap::Parser;
+use parking_lot::Mutex;
 use starling_placement::Policy;
 use starling_testnet::live::faults;
 use starling_testnet::play::{Plan, Played, Player, judge, play};

@@ -3,9 +3,10 @@
 //! twice.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use starling_api::{Client, Event, EventKind, EventQuery, JobRequest};
 use starling_fleet::disks::Disk;
 use starling_fleet::fleet::Fleet;
@@ -73,7 +74,7 @@ pub(super) async fn endure(args: &Args) -> Result<Verdict, BenchError> {
     tokio::time::sleep(Duration::from_secs(2)).await;
     listening.abort();
     keep_logs(&fleet, args.logs.as_deref());
-    let verdict = verdict?.with(&ends.lock().unwrap_or_else(PoisonError::into_inner));
+    let verdict = verdict?.with(&ends.lock());
     fleet.stop().await;
     Ok(verdict)
 }
@@ -178,9 +179,7 @@ async fn listen(client: Client, ends: Arc<Mutex<Completions>>) {
         new_only: true,
     };
     let note = |event: &Event| {
-        ends.lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .note(event);
+        ends.lock().note(event);
     };
     let Ok(mut events) = client.events(&query).await else {
         return;
@@ -188,9 +187,7 @@ async fn listen(client: Client, ends: Arc<Mutex<Completions>>) {
     while let Some(Ok(event)) = events.next().await {
         note(&event);
     }
-    ends.lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .cut_short = true;
+    ends.lock().cut_short = true;
 }
 
 fn keep_logs(fleet: &Fleet, dir: Option<&Path>) {

@@ -5,10 +5,10 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Parser;
+use parking_lot::Mutex;
 use starling_sim::cli::{FAILED, interrupted, threads, trace_to, wrong};
 
 use super::{Plan, Played, Player, STARLING, play_ranked, ranking_of};

@@ -1,8 +1,9 @@
 //! Independent runs on several threads, with results in order.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
+
+use parking_lot::Mutex;
 
 use super::progress::Progress;
 
@@ -27,10 +28,10 @@ pub fn parallel<T: Send, R: Send>(
                 return;
             };
             // Each lock is held briefly by one thread, so poisoning can be ignored.
-            let job = job.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let job = job.lock().take();
             let Some(job) = job else { return };
             let done = work(at, job);
-            *result.lock().unwrap_or_else(PoisonError::into_inner) = Some(done);
+            *result.lock() = Some(done);
             progress.done();
         }
     };
@@ -40,11 +41,7 @@ pub fn parallel<T: Send, R: Send>(
         }
         run();
     });
-    let taken = |result: Mutex<Option<R>>| {
-        let result = result.into_inner();
-        result.unwrap_or_else(PoisonError::into_inner)
-    };
-    results.into_iter().map(taken).collect()
+    results.into_iter().map(Mutex::into_inner).collect()
 }
 
 #[cfg(test)]

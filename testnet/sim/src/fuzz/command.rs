@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{fs, io};
 
 use clap::Parser;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::mixed::{self, Plan, Report};
@@ -290,8 +290,7 @@ fn campaign(
                 scope.spawn(|| {
                     loop {
                         let seed = next.fetch_add(1, Ordering::Relaxed);
-                        let full = |line: &Line| line.failures.len() >= MAX_FAILED;
-                        let full = line.lock().is_ok_and(|line| full(&line));
+                        let full = line.lock().failures.len() >= MAX_FAILED;
                         if !(first..=last).contains(&seed) || full || stop.load(Ordering::Relaxed) {
                             return;
                         }
@@ -299,15 +298,13 @@ fn campaign(
                             progress.done();
                             continue;
                         }
-                        let trace = trace.lock().ok().and_then(|mut trace| trace.take());
-                        let played = weather.play(seed, args, trace, stop);
-                        if let Ok(mut line) = line.lock() {
-                            match played {
-                                Ok(seen) => line.add(seed, seen),
-                                Err(problem) => {
-                                    line.seeds += 1;
-                                    line.failures.push(problem);
-                                }
+                        let trace = trace.lock().take();
+                        match weather.play(seed, args, trace, stop) {
+                            Ok(seen) => line.lock().add(seed, seen),
+                            Err(problem) => {
+                                let mut line = line.lock();
+                                line.seeds += 1;
+                                line.failures.push(problem);
                             }
                         }
                         progress.done();
@@ -315,7 +312,7 @@ fn campaign(
                 });
             }
         });
-        lines.push(line.into_inner().unwrap_or_default());
+        lines.push(line.into_inner());
     }
     progress.finish();
     let _ = std::panic::take_hook();

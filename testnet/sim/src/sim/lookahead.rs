@@ -3,12 +3,13 @@
 //! any number of threads.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use starling_engine::{Effect, Effects, Engine, Input};
 use starling_wire::{NodeId, Time};
 
@@ -171,7 +172,7 @@ struct Todo {
 impl Todo {
     fn add(&self, worker: usize, unit: WorkUnit) {
         if let Some(units) = self.units.get(worker) {
-            let mut units = units.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut units = units.lock();
             units.push_back(unit);
         }
     }
@@ -179,12 +180,9 @@ impl Todo {
     /// Takes the thread's own next unit, or steals the last one of another thread.
     fn next(&self, worker: usize) -> Option<WorkUnit> {
         let own = self.units.get(worker)?;
-        let own = own
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .pop_front();
+        let own = own.lock().pop_front();
         own.or_else(|| {
-            let others = self.units.iter().filter_map(|other| other.try_lock().ok());
+            let others = self.units.iter().filter_map(Mutex::try_lock);
             others.into_iter().find_map(|mut other| other.pop_back())
         })
     }

@@ -1,8 +1,9 @@
 //! A fast, insecure signer for simulations, with a shared cache of verified messages. Many engines run in one process,
 //! and most records reach hundreds of them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use sha2::{Digest, Sha256};
 use starling_wire::codec::CodecError;
@@ -93,7 +94,7 @@ impl SimSigner {
     }
 
     fn checked(&self) -> MutexGuard<'_, Checked> {
-        self.checked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.checked.lock()
     }
 
     fn digest(node: &NodeId, bytes: &[u8]) -> Signature {

@@ -1,11 +1,12 @@
 //! The measured programs. Each is a thread that is pinned to a core and works in steps.
 
 use std::fmt;
+use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Barrier, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::setpriority_process;
 use rustix::thread::{CpuSet, gettid, sched_getaffinity, sched_setaffinity};
 use rustix::time::{ClockId, clock_gettime};
@@ -264,7 +265,7 @@ impl Bench {
     }
 
     fn noise_so_far(&self) -> MutexGuard<'_, Vec<f64>> {
-        self.noise.lock().unwrap_or_else(PoisonError::into_inner)
+        self.noise.lock()
     }
 
     /// Returns the median share of one core that other processes used, and the share of measurements in which it
