@@ -36,7 +36,7 @@ pub struct Endpoint {
     /// Its container networks, with its aliases in each, in the syntax of [`Alias`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub networks: BTreeMap<String, Vec<String>>,
-    /// Its published names, without their ports. An ingress serves only [`JobRoutes`].
+    /// Its published names, for a worker that gets no [`JobRoutes`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub publish: Vec<Publish>,
     /// The address at which other machines reach each published port, if any. An unspecified IP address means the

@@ -598,10 +598,12 @@ pub(crate) mod tests {
         for (expose, expected) in [(vec![0], 80), (vec![80, 0], 81)] {
             let spec = JobSpec {
                 expose,
+                publish: vec!["a.b".parse().unwrap(), "c.d=9".parse().unwrap()],
                 ..JobSpec::default()
             };
-            let ports = [0, 9].map(|port| service_port(&spec, port));
-            assert_eq!(ports, [expected, 9]);
+            let key = endpoint(0).key();
+            let names = endpoint_of(&spec, key, 0).publish;
+            assert_eq!((names[0].port, names[1].port), (expected, 9));
             assert!(declared_ports(&spec).any(|(_, port)| port == 0));
         }
     }

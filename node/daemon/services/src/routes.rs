@@ -1,6 +1,7 @@
 //! The routes that jobs publish, whether or not their tasks are ready.
 //!
-//! The owners and the hosts of a job report its routes.
+//! The owners and the hosts of a job report its routes. They may contain credentials, so a worker without the ingress grant
+//! gets only [`Endpoint::publish`], where a name that it cannot serve correctly has [`CLOSED_PORT`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,9 +14,11 @@ use starling_wire::{JobId, JobSpec, NodeId, Publish};
 use tokio::time::{Instant, timeout};
 
 use crate::directory::{Changes, Directory};
-use crate::endpoint::{EndpointSet, JobRoutes};
+use crate::endpoint::{Endpoint, EndpointSet, JobRoutes};
 use crate::local::service_port;
 
+/// A port that no task has. An ingress responds with 502 instead of choosing another job's shorter path.
+const CLOSED_PORT: u16 = 0;
 /// Time for which a job keeps its routes after all nodes that reported them have become unreachable.
 const UNREACHABLE_TTL: Duration = Duration::from_secs(3_600);
 /// Maximum number of jobs that keep their routes in that way.
@@ -50,17 +53,24 @@ pub(crate) fn read(engine: &Engine) -> Vec<JobRoutes> {
     specs.map(|(job, spec)| routes_of(job, spec)).collect()
 }
 
-/// The names that a job's endpoints carry. They have no port, so that no ingress can serve one without its route's options.
+/// The value of [`Endpoint::publish`]. It has no options, so one restricted route closes all of the job's paths on its host.
 pub(crate) fn endpoint_names(spec: &JobSpec) -> Vec<Publish> {
+    let is_closed = |name: &Publish| {
+        let mut routes = spec.routes.iter();
+        routes.any(|it| it.name.host == name.host && it.options.restricts_access())
+    };
     let plain = spec.publish.iter().map(|name| Publish {
-        port: 0,
+        port: match is_closed(name) {
+            true => CLOSED_PORT,
+            false => service_port(spec, name.port),
+        },
         ..name.clone()
     });
     let routes = spec.routes.iter().filter(|route| !route.is_wildcard());
     let routes = routes.map(|route| Publish {
         host: route.name.host.clone(),
         path: route.name.path.trim_end_matches('/').to_owned(),
-        port: 0,
+        port: CLOSED_PORT,
     });
     plain.chain(routes).collect()
 }
@@ -82,12 +92,18 @@ impl Entries {
         let previous = std::mem::take(&mut self.0);
         for (node, report) in reports {
             for routes in &report.routes {
-                let entry = self.0.entry(routes.job).or_insert_with(|| Entry {
-                    routes: Arc::new(routes.clone()),
-                    reporters: BTreeSet::new(),
-                    lost_at: None,
+                self.add(*node, routes.job, || routes.clone());
+            }
+        }
+        // A worker without the ingress grant learns names only from the endpoints.
+        for (node, report) in reports {
+            let sleepers = report.sleepers.iter().map(|it| &it.endpoint);
+            let endpoints = report.endpoints.iter().chain(sleepers);
+            for Endpoint { task, publish, .. } in endpoints.filter(|it| !it.publish.is_empty()) {
+                let routes = publish.iter().cloned().map(Route::from);
+                self.add(*node, task.job, || {
+                    JobRoutes::new(task.job, routes.collect())
                 });
-                entry.reporters.insert(*node);
             }
         }
         let reachable: BTreeSet<NodeId> = reports.iter().map(|(node, _)| *node).collect();
@@ -98,6 +114,15 @@ impl Entries {
                 self.0.entry(job).or_insert(entry);
             }
         }
+    }
+
+    fn add(&mut self, node: NodeId, job: JobId, routes: impl FnOnce() -> JobRoutes) {
+        let entry = self.0.entry(job).or_insert_with(|| Entry {
+            routes: Arc::new(routes()),
+            reporters: BTreeSet::new(),
+            lost_at: None,
+        });
+        entry.reporters.insert(node);
     }
 }
 
@@ -144,14 +169,15 @@ mod tests {
     use crate::local::tests::endpoint;
 
     #[test]
-    fn the_names_of_an_endpoint_have_no_port_and_no_wildcard() {
+    fn the_names_of_an_endpoint_close_a_host_with_a_restricted_route() {
         let route = |text| Route::parse(text, PathMatch::StartsWith).unwrap();
-        let spec = JobSpec {
+        let mut spec = JobSpec {
             publish: vec!["a.b=80".parse().unwrap(), "c.d=80".parse().unwrap()],
             routes: vec![route("a.b/admin/=80"), route("c.d/x=80"), route("*.e=80")],
             ..JobSpec::default()
         };
-        let names = ["a.b=0", "c.d=0", "a.b/admin=0", "c.d/x=0"];
+        spec.routes[0].options.allow = vec!["10.0.0.0/8".parse().unwrap()];
+        let names = ["a.b=0", "c.d=80", "a.b/admin=0", "c.d/x=0"];
         assert_eq!(endpoint_names(&spec), names.map(|it| it.parse().unwrap()));
     }
 
@@ -159,17 +185,19 @@ mod tests {
     fn routes_outlive_unreachable_nodes_but_not_their_job() {
         let (mut entries, now) = (Entries::default(), Instant::now());
         let (a, b, job) = (NodeId([1; 32]), NodeId([2; 32]), endpoint(0).task.job);
-        let (mut owner, empty) = <(EndpointSet, EndpointSet)>::default();
+        let (mut owner, mut bare, empty) = <(EndpointSet, EndpointSet, EndpointSet)>::default();
         let route = Route::parse("a.b=80", PathMatch::Exact).unwrap();
         owner.routes = vec![JobRoutes::new(job, vec![route])];
-        entries.update(now, &[(a, &empty), (b, &owner)]);
+        bare.endpoints = vec![endpoint(0)];
+        bare.endpoints[0].publish = vec!["a.b=80".parse().unwrap()];
+        entries.update(now, &[(a, &bare), (b, &owner)]);
         assert_eq!(*entries.0[&job].routes, owner.routes[0]);
         entries.update(now, &[]);
         assert_eq!(entries.0.len(), 1);
         entries.update(now, &[(b, &empty)]);
         assert!(entries.0.is_empty());
 
-        entries.update(now, &[(a, &owner)]);
+        entries.update(now, &[(a, &bare)]);
         entries.update(now, &[(b, &empty)]);
         assert_eq!(entries.0.len(), 1);
         entries.update(now + UNREACHABLE_TTL, &[(b, &empty)]);
