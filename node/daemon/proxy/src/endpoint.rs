@@ -260,7 +260,7 @@ pub struct EndpointSet {
     /// The names and nodes of the jobs that the node owns or runs, if the cluster has workers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<JobNodes>,
-    /// Whether the node accepts links from proxies.
+    /// Always set. A proxy of 0.4.0 opens no link to a node without it. Remove it in 0.6.0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_links: bool,
 }

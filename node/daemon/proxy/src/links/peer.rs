@@ -76,8 +76,8 @@ pub(crate) struct Peer {
 struct PeerState {
     /// `None` unless links with the node are permitted.
     member: Option<Member>,
-    /// Whether its report states that it accepts links.
-    has_links: bool,
+    /// Whether its report has arrived.
+    has_report: bool,
     /// The links in both directions.
     sockets: Vec<Weak<Socket>>,
     /// The idle links of each thread, with their expiry times, earliest first.
@@ -103,7 +103,7 @@ impl PeerState {
         let member = self
             .member
             .as_ref()
-            .filter(|it| self.has_links && !it.is_indirect);
+            .filter(|it| self.has_report && !it.is_indirect);
         member.map(|it| &it.addresses[..])
     }
 
@@ -143,10 +143,7 @@ impl Peer {
             None if cluster.is_open => {}
             member => state.member = member.filter(|it| !it.is_blocked).cloned(),
         }
-        state.has_links = view
-            .reports()
-            .get(&self.node)
-            .is_some_and(|it| it.has_links);
+        state.has_report = view.reports().contains_key(&self.node);
         if state
             .addresses()
             .unwrap_or_default()

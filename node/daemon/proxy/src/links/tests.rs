@@ -125,7 +125,6 @@ impl Pair {
         };
         let mut report = EndpointSet {
             endpoints: vec![endpoint(0)],
-            has_links: true,
             ..EndpointSet::default()
         };
         report.endpoints[0].epoch = epoch;
