@@ -22,7 +22,7 @@ impl Gossip {
         fixed.is_some_and(|fixed| fixed.protocol < self.config.min_protocol)
     }
 
-    /// Marks a member dead if its record has turned out to be too old. Other nodes are not told: they check for
+    /// Marks a member dead if its record has turned out to be too old. It sends no rumour: other nodes check for
     /// themselves, and those of the previous release can still work with it.
     pub(crate) fn check_protocol(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
         if self.has_old_protocol(&node) && self.view.state(&node) != Some(MemberState::Dead) {

@@ -388,7 +388,7 @@ impl<'a> Reading<'a> {
             self.outcome.lost = true;
             self.printer.end_line(log.index, is_error)?;
             let stream = if is_error { "error" } else { "output" };
-            // A container runtime does not say how much it has discarded.
+            // A container runtime does not report how much it has discarded.
             let extent = if begins { "the first" } else { "at least" };
             let bytes = output::count(missing, "byte");
             output::note(&format!(

@@ -58,7 +58,7 @@ pub enum DeployError {
     /// The jobs of the named file have no project, so each `apply` would start another copy of them.
     #[error("{0}: cannot derive a project name from the file's directory; specify --project NAME")]
     NoProject(String),
-    /// The file needs values that it does not contain, and nobody is there to supply them.
+    /// The file needs values that it does not contain, and no user supplies them.
     #[error(
         "{0}; a followed project has only the files of its commit: commit the values, give a variable a default as in `${{NAME:-VALUE}}`, or use `starling secret set` and a secret with `external: true`"
     )]

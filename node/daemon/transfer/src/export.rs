@@ -46,7 +46,7 @@ pub struct Offer {
     /// Whether no registry is known to have an image.
     #[serde(default)]
     pub local: bool,
-    /// More about an image; none from nodes before protocol version 7.
+    /// More about an image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<ImageDetails>,
 }

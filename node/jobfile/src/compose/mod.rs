@@ -81,7 +81,7 @@ pub struct Asked<'a> {
     pub env_files: &'a [PathBuf],
     /// Whether the text comes from another machine, so that no local file or environment variable may be read.
     pub pasted: bool,
-    /// Whether a variable without a value or a default is an error, because nobody would read a warning.
+    /// Whether a variable without a value or a default is an error, because no user would read a warning.
     pub requires_values: bool,
     /// The keys and kinds whose differences the user accepts.
     pub ignore: &'a [String],

@@ -1,6 +1,6 @@
 //! Placing a task where its anonymous volumes are. Unlike a named volume they are a preference, and no task waits for them.
 //!
-//! The host paths that an update writes to are preferred in the same way, so that a new task takes the place of the old
+//! The host paths that an update writes to are preferred in the same way, so that a new task starts on the node of the old
 //! one that has stopped, instead of joining one that still runs.
 
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
 //! Versions of an undeclared job that a partition has separated. Of the completed ones, the one submitted last stays. This
-//! serves jobs without a project, and clusters with members before protocol 11.
+//! serves jobs without a project.
 //!
 //! Each side may have replaced all owners, and the records that link the versions may have expired. So every update names
 //! the first version of its service, and acting owners report their current versions to all members in turn.
