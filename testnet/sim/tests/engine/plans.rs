@@ -4,8 +4,10 @@ use std::path::{Path, PathBuf};
 
 use starling_sim::fuzz::mixed::{Failure, Plan};
 
-fn plans() -> Vec<(PathBuf, Plan)> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/engine/plans");
+fn plans(directory: &str) -> Vec<(PathBuf, Plan)> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/engine")
+        .join(directory);
     let files = dir.read_dir().unwrap().map(|entry| entry.unwrap().path());
     let read = |path: PathBuf| {
         (
@@ -30,11 +32,24 @@ fn timings(plan: &Plan) -> impl Iterator<Item = Plan> {
 #[test]
 fn the_plans_of_fixed_faults_pass() {
     let mut failures = Vec::new();
-    for (path, plan) in plans() {
+    for (path, plan) in plans("plans") {
         let failure = timings(&plan).find_map(|plan| Some((plan.seed, plan.check().err()?)));
         failures.extend(failure.map(|(seed, it)| format!("{}, seed {seed}: {it}", path.display())));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// The faults that are known and not fixed. The test fails when a change fixes or hides one.
+#[test]
+fn the_plans_of_open_faults_still_fail() {
+    for (path, plan) in plans("open_plans") {
+        let fails = timings(&plan).any(|plan| plan.check().is_err());
+        assert!(
+            fails,
+            "{} passes; if it is fixed, move it to plans/",
+            path.display()
+        );
+    }
 }
 
 #[test]
