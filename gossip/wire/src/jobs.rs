@@ -33,7 +33,7 @@ pub const MAX_TASKS: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Phase {
-    /// Running. Hosts before 0.4.0 also report it for a task that is still starting.
+    /// Running.
     #[serde(rename = "r")]
     Running,
     /// Accepted, and waiting for its launch, or until a majority of its job's owners leases it to this node.
@@ -409,7 +409,7 @@ pub enum JobMessage {
         /// The dependencies.
         #[serde(rename = "i")]
         items: Vec<After>,
-        /// The dependencies that only one job of their name can meet. Nodes before protocol 9 answer by name.
+        /// The dependencies that only one job of their name can meet.
         #[serde(rename = "n", default, skip_serializing_if = "BTreeMap::is_empty")]
         pinned: BTreeMap<String, JobId>,
     },

@@ -49,6 +49,7 @@ pub use starling_types::{
 /// | 13 | capacity for sleeping services |
 /// | 14 | suspensions, names and isolated projects in the membership log |
 /// | 15 | floating addresses, certificates with DNS challenges, backups |
+/// | 16 | followed repositories, staged updates, usage reports for every job |
 pub const PROTOCOL: u32 = 16;
 /// The lowest protocol version of a peer that this program works with.
 pub const MIN_PROTOCOL: u32 = 16;

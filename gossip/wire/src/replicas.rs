@@ -32,7 +32,7 @@ pub struct JobHead {
     /// The submit time, according to the node that accepted the job.
     #[serde(rename = "b")]
     pub submitted: Time,
-    /// For an update, the first version of its service. Owners before protocol 7 drop this field.
+    /// For an update, the first version of its service.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub first_version: Option<JobId>,
 }

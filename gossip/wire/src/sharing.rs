@@ -149,7 +149,7 @@ pub struct UsageReport {
     /// The version of that allowance.
     #[serde(rename = "v", skip_serializing_if = "is_default")]
     pub version: u64,
-    /// The tasks that may preempt or be preempted. An older owner reports none.
+    /// The tasks that may preempt or be preempted.
     #[serde(rename = "p", skip_serializing_if = "is_default")]
     pub precedence: Precedence,
 }

@@ -105,7 +105,7 @@ pub struct SnapshotJob {
     /// Number of tasks that are not placed.
     #[serde(default)]
     pub pending: u32,
-    /// Its needs besides a placement. Owners up to version 0.3.0 omit them.
+    /// Its needs besides a placement. Snapshots from 0.3.0 and earlier lack them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needs: Option<SnapshotNeeds>,
     /// The settings that affect scheduling. The command and the image are placeholders.

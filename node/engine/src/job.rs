@@ -570,7 +570,7 @@ impl Job {
         Duration::from_millis(update.map_or(DEFAULT_WATCH_MS, |update| update.watch_ms))
     }
 
-    /// Identifies the service across its versions. If an older owner dropped the first version, the previous one stands in.
+    /// Identifies the service across its versions. If a stored row lacks the first version, the previous one stands in.
     pub(crate) fn service(&self) -> JobId {
         self.first_version.or(self.spec.replaces).unwrap_or(self.id)
     }

@@ -122,19 +122,15 @@ pub fn arguments() -> Vec<OsString> {
 
 /// Asks the binary now at `exe` whether it accepts the configuration.
 pub async fn check(exe: &Path) -> io::Result<()> {
-    let run = async |flags: Vec<OsString>| {
-        let mut command = tokio::process::Command::from(command(exe, None));
-        command
-            .args(["config", "check"])
-            .args(flags)
-            .stdin(Stdio::null())
-            .kill_on_drop(true);
-        tokio::time::timeout(CHECK_TIMEOUT, command.output()).await?
-    };
     let flags = arguments().into_iter().skip_while(|it| it != "up").skip(1);
-    let checked = run(std::iter::once("--".into()).chain(flags).collect()).await?;
-    // Versions up to 0.3.0 lack the command, and exit with a usage error.
-    if checked.status.success() || run(vec!["--help".into()]).await?.status.code() == Some(2) {
+    let mut check = tokio::process::Command::from(command(exe, None));
+    check
+        .args(["config", "check", "--"])
+        .args(flags)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    let checked = tokio::time::timeout(CHECK_TIMEOUT, check.output()).await??;
+    if checked.status.success() {
         return Ok(());
     }
     let problem = String::from_utf8_lossy(&checked.stderr);

@@ -119,7 +119,7 @@ mod tests {
             for (tag, (node, source, now_ms)) in (0..).zip(steps) {
                 let learned = source.map(|it| nodes[it].clone());
                 nodes[node].extend(learned.unwrap_or_default());
-                // An older node records no order, so only a history without forks is certain.
+                // Versions that early releases stored have no order, so only a history without forks is certain.
                 let is_older = is_older && nodes[node].len() + 1 == History::of(nodes[node].values()).next_number() as usize;
                 let new = set(&mut nodes[node], now_ms, tag, is_older);
                 let history = History::of(nodes[node].values());

@@ -370,7 +370,7 @@ impl Owner {
             .filter(|job| job.spec.is_declarable() && is_holder(&ctx.me, ctx.gossip))?;
         let service = self.declarations().service(&name_of(&job.spec))?;
         let is_current = service.current.as_ref().is_none_or(|it| it.job == job.id);
-        // An older client stops a duplicate by its ID.
+        // A command may name a duplicate of the current job by its ID, and then applies to the service.
         let is_meant = is_current
             || (job.state == JobState::Active
                 && (edit.verb == Verb::Stop || !job.is_rolled_back()));
